@@ -51,7 +51,7 @@ def deliver(watches: GroupWatches, machine: KvMachine) -> int:
     """Build the frames for all pending watch events, and return their total size."""
     watches.advance(machine.changes, UNLIMITED_BYTES)
     streams: dict[int, Watched] = {}
-    for one, events in watches.take_told():
+    for one, events in watches.take_queued():
         watched = streams.setdefault(one.connection, Watched(one.connection))
         watched.events.append((one.number, events))
     machine.changes.listen()

@@ -61,7 +61,7 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     configure(config)
     for warning in warnings:
         get_logger().warning("configuration", node=config.name, reason=warning)
-    config, notes = limits.that_work(config)
+    config, notes = limits.make_consistent(config)
     for note in notes:
         get_logger().warning("limit changed", node=config.name, reason=note)
     # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's

@@ -437,7 +437,8 @@ class Config:
         if self.election_ticks_min <= self.heartbeat_ticks * 2:
             raise ConfigError(
                 f"election_ticks_min is {self.election_ticks_min}; it must be more than twice "
-                f"heartbeat_ticks ({self.heartbeat_ticks}), or a late heartbeat deposes a leader"
+                f"heartbeat_ticks ({self.heartbeat_ticks}), or one late heartbeat would start an "
+                "election"
             )
         if self.election_ticks_max <= self.election_ticks_min:
             raise ConfigError(

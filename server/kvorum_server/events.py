@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from kvorum_proto.command_pb2 import Error, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.auth.auditor import Act
+from kvorum_server.auth.auditor import AuditRecord
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.storage.record import Record
 from kvorum_server.types import Envelope, GroupId, NodeId, ReplicaId
@@ -269,7 +269,7 @@ class Effects:
     """If set, flush the engine in a thread and then report Flushed with this number."""
     transitions: list[Transition] = field(default_factory=list)
     served: list[Served] = field(default_factory=list)
-    acts: list[Act] = field(default_factory=list)
+    acts: list[AuditRecord] = field(default_factory=list)
     """Records for the audit log."""
     refusals: dict[int, int] = field(default_factory=dict)
     """Number of rejected client requests, by error code."""

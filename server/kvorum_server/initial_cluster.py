@@ -33,7 +33,7 @@ class InitialCluster:
     >>> cluster = InitialCluster.parse("n1=10.0.0.1:7400, n2=[::1]:7400,")
     >>> cluster.members
     (('n1', '10.0.0.1:7400'), ('n2', '[::1]:7400'))
-    >>> cluster.text, cluster.starter
+    >>> cluster.text, cluster.bootstrapper
     ('n1=10.0.0.1:7400,n2=[::1]:7400', 'n1')
     >>> cluster == InitialCluster.parse(cluster.text)
     True
@@ -48,7 +48,7 @@ class InitialCluster:
         if parts[-1] == "":
             parts.pop()
         if not parts:
-            raise ConfigError("it names no node; it must be name=host:port,...")
+            raise ConfigError("the node list is empty; it must be name=host:port,...")
         members = tuple(_parse_member(part) for part in parts)
         _reject_duplicates("name", (name for name, _ in members))
         _reject_duplicates("address", (address for _, address in members))
@@ -65,7 +65,7 @@ class InitialCluster:
         return hashlib.blake2b(self.text.encode(), digest_size=HASH_BYTES).digest()
 
     @property
-    def starter(self) -> str:
+    def bootstrapper(self) -> str:
         """Name of the node that writes the bootstrap record once all others have reported."""
         return self.members[0][0]
 
@@ -131,10 +131,10 @@ def split_address(address: str) -> tuple[str, int]:
     return parts
 
 
-def is_everywhere(address: str) -> bool:
+def is_wildcard(address: str) -> bool:
     """Return whether `address` is a wildcard address, which peers cannot connect to.
 
-    >>> is_everywhere("0.0.0.0:7400"), is_everywhere("[::]:7400"), is_everywhere("db1:7400")
+    >>> is_wildcard("0.0.0.0:7400"), is_wildcard("[::]:7400"), is_wildcard("db1:7400")
     (True, True, False)
     """
     host, _ = split_address(address)
@@ -144,7 +144,7 @@ def is_everywhere(address: str) -> bool:
 def _parse_member(part: str) -> tuple[str, str]:
     name, equals, address = (piece.strip() for piece in part.partition("="))
     if not equals:
-        raise ConfigError(f"{part!r} in it must be name=host:port")
+        raise ConfigError(f"the entry {part!r} must have the form name=host:port")
     check_name(name)
     split_address(address)
     return name, address
@@ -154,5 +154,5 @@ def _reject_duplicates(kind: str, values: Iterable[str]) -> None:
     seen: set[str] = set()
     for value in values:
         if value in seen:
-            raise ConfigError(f"the {kind} {value!r} appears twice")
+            raise ConfigError(f"the {kind} {value!r} appears twice; each node needs its own {kind}")
         seen.add(value)

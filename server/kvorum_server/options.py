@@ -211,7 +211,7 @@ def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:
     known, unknown = _parser().parse_known_args(arguments)
     for argument in unknown:
         if not argument.startswith("-"):
-            raise ConfigError(f"{argument!r} is not expected: options start with --")
+            raise ConfigError(f"unexpected argument {argument!r}: options start with --")
         flag = argument.partition("=")[0]
         raise ConfigError(
             f"{flag} is not an option" + _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
@@ -250,7 +250,10 @@ def _from_environment(
 def _from_file(file: _RawValue) -> dict[str, _RawValue]:
     path = expand_home(str(file.value), lambda _: None)
     if path.is_file() and path.stat().st_size > FILE_BYTES_MAX:
-        raise ConfigError(f"{file.origin}: {path} has more than {FILE_BYTES_MAX >> 20} MiB")
+        raise ConfigError(
+            f"{file.origin}: {path} has more than {FILE_BYTES_MAX >> 20} MiB, which is too large "
+            "for a configuration file"
+        )
     try:
         text = decode_text(path.read_bytes())
         if any(line.partition("=")[0].count(".") > DOTS_MAX for line in text.splitlines()):
@@ -259,7 +262,9 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
     except OSError as error:
         raise ConfigError(f"{file.origin}: cannot read {path}: {error.strerror}") from None
     except RecursionError:
-        raise ConfigError(f"{file.origin}: {path} is nested too deep; options are flat") from None
+        raise ConfigError(
+            f"{file.origin}: {path} is nested too deeply; put options at the top level"
+        ) from None
     except ValueError as error:  # invalid TOML or UTF-8, or a number with thousands of digits
         raise ConfigError(f"{file.origin}: {path} is not TOML: {error}") from None
     for key, value in values.items():
@@ -279,12 +284,12 @@ def _suggestion(word: str, candidates: Iterable[str]) -> str:
     return f"; did you mean {near}?" if near else "; kvorum-server --help lists all options"
 
 
-def _nearest(word: str, candidates: Iterable[str]) -> str:
-    """Return the closest candidate (``data`` for ``datta`` or ``data_dir``), or an empty string."""
+def _nearest(word: str, candidates: Iterable[str]) -> str | None:
+    """Return the closest candidate (``data`` for ``datta`` or ``data_dir``), or None."""
     names = list(candidates)
     near = difflib.get_close_matches(word, names, n=1, cutoff=0.7)
     longer = (name for name in names if re.match(rf"{name}[_-]", word))
-    return next(iter(near), next(longer, ""))
+    return next(iter(near), next(longer, None))
 
 
 # --- Conversion and validation ---

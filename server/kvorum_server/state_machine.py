@@ -1,10 +1,10 @@
 """The interface between a replica and its state machine.
 
 A state machine is a deterministic function of its log. ``apply`` sees only the entry and the rows
-written by earlier entries; the entry's stamp is its only clock. It writes rows to the turn's
-overlay. The ReplicaManager writes the overlay, including the applied index, to the engine once per
-turn for all groups. In-memory tables such as sessions are rebuilt from rows on construction, so the
-snapshot of a group consists only of the rows in its space.
+written by earlier entries; the entry's timestamp is its only clock. It writes rows to a buffer, the
+overlay. After each batch of events, the ReplicaManager writes the overlay of all groups, including
+their applied indexes, to the engine. In-memory tables such as sessions are rebuilt from rows on
+construction, so the snapshot of a group consists only of its rows.
 
 An expected rejection is an ordinary result. Any exception that escapes ``apply`` stops the node.
 """
@@ -41,8 +41,8 @@ class UnknownLevel(StorageError):
 
     def __init__(self, group: GroupId, entry: Entry) -> None:
         super().__init__(
-            f"entry {entry.index} of group {group} needs feature level {entry.level}, this program "
-            f"knows {FEATURE_LEVEL}; upgrade kvorum-server on this node"
+            f"entry {entry.index} of group {group} needs feature level {entry.level}, but this "
+            f"release supports only {FEATURE_LEVEL}; upgrade kvorum-server on this node"
         )
 
 
@@ -68,7 +68,7 @@ class DeferredRequest:
     name: bytes
     """Identifies the request, so that it is not sent again while in flight."""
     group: GroupId
-    question: Submission
+    command: Submission
     conclude: Callable[[Result], Submission | None]
     """Returns the command to propose for a response, or None to retry later."""
     is_urgent: bool = True
@@ -76,19 +76,19 @@ class DeferredRequest:
 
 
 class RunningScan(Protocol):
-    """A query that reads many rows from a fixed view, one bounded slice per turn."""
+    """A query that reads many rows from an engine snapshot, one bounded batch at a time."""
 
     def advance(self) -> Result | None:
-        """Read the next slice. Return the result after the last slice, else None."""
+        """Read the next batch of rows. Return the result if the query is complete, else None."""
         ...
 
     def close(self) -> None:
-        """Release the view. Idempotent; ``advance`` calls it after the last slice."""
+        """Release the engine snapshot. Idempotent; ``advance`` calls it after the last batch."""
         ...
 
 
 class StateMachine(Protocol):
-    """The state of one group on one replica, stored in the rows of one space."""
+    """The replicated state of one group on one replica."""
 
     hash_due: bool
     """Whether the last applied entry requests a hash of the resulting state."""
@@ -106,8 +106,9 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the positions of the commands that would overtake a request that waits for the
-        same keys. The result depends on the leader's memory, so apply must never use it.
+        """Return the indexes of the `submissions` that must wait for an earlier blocked request.
+
+        The result depends on the leader's memory, so ``apply`` must never use it.
         """
         ...
 
@@ -129,7 +130,7 @@ class StateMachine(Protocol):
         ...
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run `query` against the applied state. Call this after the turn's rows are written.
+        """Run `query` against the applied state, after its rows are written to the engine.
 
         `log_time` (ms) is the group's log time on this replica, at least the stamp of the last
         applied entry. `last_index` is the last index of this replica's log.
@@ -144,7 +145,7 @@ class StateMachine(Protocol):
         ...
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
+        self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
         """Return the requests that the leader should send to other groups now.
 
@@ -153,7 +154,7 @@ class StateMachine(Protocol):
         ...
 
     def collect_garbage(self) -> bool:
-        """Delete one bounded slice of obsolete rows. Return False if nothing is left to do."""
+        """Delete one bounded batch of obsolete rows. Return False if nothing is left to do."""
         ...
 
     def status(self) -> MachineStatus:

@@ -69,7 +69,7 @@ async def test_conflicting_limits_are_adjusted_and_logged(tmp_path: Path) -> Non
     ):
         await client.put("k", "v")
         (node,) = cluster.nodes
-        assert "append_bytes_max is 64MiB, 15296KiB is used" in node.log
+        assert "append_bytes_max is 64MiB; using 15296KiB instead" in node.log
 
 
 async def test_options_too_large_for_their_fields_are_clamped(tmp_path: Path) -> None:
@@ -203,7 +203,7 @@ def test_changed_initial_cluster_is_rejected(node: NodeProcess) -> None:
     node.start("--initial-cluster", "n1=127.0.0.1:1,n2=127.0.0.1:2")
     line = startup_error(node)
     assert "initial_cluster disagrees with the data in" in line
-    assert f"which began as n1={node.address}; name these nodes" in line
+    assert f"was created with n1={node.address}; list these nodes" in line
 
 
 def test_changed_consensus_protocol_is_rejected(node: NodeProcess) -> None:

@@ -39,14 +39,14 @@ async def fill(cluster: Cluster) -> None:
         for number in range(200):
             await kv.put(f"key {number}", "v" * 100)
 
-        async def is_everywhere() -> bool:
+        async def is_wildcard() -> bool:
             with suppress(Unavailable):
                 nodes = [await kv.status(node.address) for node in cluster.nodes]
                 applied = [one.applied for node in nodes for one in node.groups if one.group == 1]
                 return len(applied) == len(cluster.nodes) and len(set(applied)) == 1
             return False
 
-        await eventually(is_everywhere, "all nodes have the same applied index")
+        await eventually(is_wildcard, "all nodes have the same applied index")
 
 
 async def has_everything(endpoints: str) -> bool:

@@ -72,7 +72,7 @@ class WatchRunner(Runner):
             del self.named[names[watch]]
             delivered.append(f"{names[watch]}: compacted below {changes.oldest_revision}")
         self.watches.advance(changes, effort)
-        for watch, events in self.watches.take_told():
+        for watch, events in self.watches.take_queued():
             shown = ", ".join(map(event, WatchEvents.FromString(events).events))
             delivered.append(f"{names[watch]}: {shown}")
         changes.listen()

@@ -72,7 +72,7 @@ class Simulation:
         self.scheduler = Scheduler()
         self.trace = Trace(self.scheduler, print_lines=print_lines)
         # Adjust the limits as a node does at startup.
-        config, _ = limits.kept(options.config, limits.AT_MOST, min, options.largest_messages)
+        config, _ = limits.clamp(options.config, limits.AT_MOST, min, options.largest_messages)
         self.options = options = replace(options, config=config)
         self.cluster = Cluster(seed, options, self.scheduler, self.trace)
         OPEN.add(self)

@@ -28,14 +28,14 @@ from kvorum_server.auth.subjects import EVERYTHING, FIRST_KEY, TO_THE_END, subje
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
-ACTS_MAX = 1000
-"""Maximum number of audit records per turn. Further records are only counted."""
+RECORDS_MAX = 1000
+"""The maximum number of audit records per batch of events. Further records are only counted."""
 KEYS_MAX = 10
 """Maximum number of keys listed for one command."""
 
 
 @dataclass(frozen=True, slots=True)
-class Act:
+class AuditRecord:
     """An audit record of a request that was executed or rejected."""
 
     connection: int
@@ -51,19 +51,19 @@ class Act:
 
 
 class Auditor:
-    """Collects the audit records of a turn. Writes to keys under ``prefixes`` are audited."""
+    """Collects audit records until ``take`` is called. Writes under ``prefixes`` are audited."""
 
     def __init__(self, prefixes: Sequence[bytes], *, is_on: bool) -> None:
         self.is_on = is_on
         self._prefixes = tuple(prefixes)
-        self._acts: list[Act] = []
+        self._acts: list[AuditRecord] = []
         self._dropped = 0
 
-    def take(self) -> list[Act]:
+    def take(self) -> list[AuditRecord]:
         """Return and clear the collected records."""
         acts, self._acts = self._acts, []
         if self._dropped:
-            acts.append(Act(0, 0, "more", {"acts": self._dropped}))
+            acts.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))
             self._dropped = 0
         return acts
 
@@ -71,14 +71,16 @@ class Auditor:
         self,
         connection: int,
         identity: Identity | None,
-        asked: Submission | Query | WatchCreate,
+        request: Submission | Query | WatchCreate,
         error: Error,
     ) -> None:
         """Record a request that was denied for lack of permission."""
         if self.is_on:
-            what, about = described(asked, None, self._prefixes)
+            what, about = described(request, None, self._prefixes)
             user = 0 if identity is None else identity.number
-            self._note(Act(connection, user, what, about, "refused", error.message, asked.origin))
+            self._note(
+                AuditRecord(connection, user, what, about, "refused", error.message, request.origin)
+            )
 
     def answered(
         self,
@@ -105,7 +107,9 @@ class Auditor:
                 about["group"] = group
             user = submission.principal
             self._note(
-                Act(connection, user, what, about, outcome, error.message, submission.origin)
+                AuditRecord(
+                    connection, user, what, about, outcome, error.message, submission.origin
+                )
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
@@ -120,8 +124,8 @@ class Auditor:
             return True  # another participant may have prepared an audited write
         return any(_overlaps(key, end, self._prefixes) for key, end in written(submission, result))
 
-    def _note(self, act: Act) -> None:
-        if len(self._acts) < ACTS_MAX:
+    def _note(self, act: AuditRecord) -> None:
+        if len(self._acts) < RECORDS_MAX:
             self._acts.append(act)
         else:
             self._dropped += 1
@@ -130,7 +134,8 @@ class Auditor:
 def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
     """Return whether a key or range overlaps one of `prefixes`.
 
-    Recipe keys are matched by recipe name, as in permission checks.
+    The internal keys of a lock, queue or similar recipe are matched by the recipe's name, as in
+    permission checks.
     """
     if key < FIRST_KEY and not key.startswith(prefixes) and (end or _recipe_of(key, end)):
         key, end = subject_of(key, end)
@@ -140,7 +145,7 @@ def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _recipe_of(key: bytes, end: bytes) -> str:
-    """Return the kind and name of the recipe that owns a key or range, or an empty string.
+    """Return the kind and name of the lock, queue or similar that owns a key, or ``""``.
 
     >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
     ('lock nightly', '')
@@ -185,7 +190,7 @@ def _written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]
 
 
 def described(
-    asked: Submission | Query | WatchCreate,
+    request: Submission | Query | WatchCreate,
     result: Result | None = None,
     prefixes: tuple[bytes, ...] = (),
 ) -> tuple[str, dict[str, object]]:
@@ -197,19 +202,19 @@ def described(
     >>> described(Submission(add_user=AddUser(name="ann", password=PasswordHash(hash=b"x"))))
     ('add_user', {'name': 'ann'})
     """
-    if isinstance(asked, WatchCreate):
-        return "watch", _fields(asked, ("key", "range_end"))
-    arm = asked.WhichOneof("command" if isinstance(asked, Submission) else "query") or "nothing"
-    command: Message = getattr(asked, arm) if arm != "nothing" else asked
-    if isinstance(asked, Submission) and arm == "txn":
-        return arm, _key_details(written(asked, result), prefixes)
-    if isinstance(asked, Submission) and arm in ("prepare", "decide"):
-        return arm, _transaction_details(asked, result) | _key_details(
-            written(asked, result), prefixes
+    if isinstance(request, WatchCreate):
+        return "watch", _fields(request, ("key", "range_end"))
+    arm = request.WhichOneof("command" if isinstance(request, Submission) else "query") or "nothing"
+    command: Message = getattr(request, arm) if arm != "nothing" else request
+    if isinstance(request, Submission) and arm == "txn":
+        return arm, _key_details(written(request, result), prefixes)
+    if isinstance(request, Submission) and arm in ("prepare", "decide"):
+        return arm, _transaction_details(request, result) | _key_details(
+            written(request, result), prefixes
         )
     about = _fields(command)
-    if isinstance(asked, Submission):
-        for key, end in written(asked):
+    if isinstance(request, Submission):
+        for key, end in written(request):
             if recipe := _recipe_of(key, end):
                 about["recipes"] = [recipe]
     return arm, about

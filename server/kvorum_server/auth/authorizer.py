@@ -1,4 +1,4 @@
-"""Authorizes the requests of one client to one group during a turn."""
+"""Authorizes one client's requests to one group."""
 
 from collections.abc import Callable, Iterable
 
@@ -64,7 +64,7 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the user number to log with a command."""
+        """Return the user number to store with a command in the replicated log; 0 = no user."""
         # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
@@ -72,7 +72,7 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Replace the ``limits`` of a command with this user's; return whether that changed it."""
+        """Store this user's session and lease limits in a command; return whether it changed."""
         config, is_administrator = self._config, self._permissions.is_administrator
         had_limits = submission.HasField("limits")
         if had_limits:
@@ -87,7 +87,7 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove the unstored session from a command; return whether it had one.
+        """Remove a read-only user's placeholder session from a command; return whether it had one.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.
@@ -98,7 +98,7 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Return the result for a user that opens a session and needs none; otherwise None."""
+        """Return a placeholder session if a read-only user asks to open one; otherwise None."""
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
         result = Result()

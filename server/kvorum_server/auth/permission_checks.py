@@ -277,7 +277,10 @@ def _quoted(key: bytes) -> str:
 
 
 def _not_allowed(arm: str | None) -> Error:
-    return _denied(f"{arm or 'an unknown request'} is not allowed here")
+    return _denied(
+        f"{arm or 'an unknown request'} is not allowed here: this group or transaction does not "
+        "support it"
+    )
 
 
 def _denied(message: str) -> Error:

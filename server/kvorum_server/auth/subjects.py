@@ -1,8 +1,9 @@
 """Maps a key or range to the key or range on which permissions are checked.
 
-Ordinary keys map to themselves. A recipe key, ``00 kind 00 {name} 00 ...``, maps to the recipe's
-name, so write permission on ``team-a/`` covers the lock ``team-a/nightly``. Any other key
-that starts with a zero byte requires permission on all keys.
+Ordinary keys map to themselves. A key of a *recipe* (a lock, queue or similar) has the form
+``00 kind 00 {name} 00 ...`` and maps to the recipe's name, so write permission on ``team-a/``
+covers the lock ``team-a/nightly``. Any other key that starts with a zero byte requires permission
+on all keys.
 """
 
 from typing import Final
@@ -35,7 +36,7 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split a recipe key into kind, name and suffix. All three are empty for other keys."""
+    """Split the key of a lock, queue or similar into kind, name and suffix; else return empties."""
     parts = key.split(b"\x00", 3)
     if len(parts) < 4 or parts[0]:
         return b"", b"", b""
@@ -43,7 +44,7 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return `name` without the braces that the recipe added.
+    """Return the name of a lock, queue or similar without the braces that the client added.
 
     No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
     from ``a}x`` or from itself, and is returned unchanged.

@@ -56,7 +56,7 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
         return RESCUE
     name = accounts.name_of(number)
     if name is None:
-        raise InvalidToken("the user of the token was removed")
+        raise InvalidToken("the user of the token was removed; log in as another user")
     return Identity(number, name, password_version)
 
 
@@ -74,7 +74,10 @@ def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int
     claims, signature = data[: _CLAIMS.size], data[_CLAIMS.size :]
     key = accounts.state.token_key
     if not key or not hmac.compare_digest(signature, _sign(accounts, claims)):
-        raise InvalidToken("the token is not of this cluster, or its signing key was replaced")
+        raise InvalidToken(
+            "the token was not issued by this cluster, or its signing key was replaced; log in "
+            "again"
+        )
     _, number, password_version, end = _CLAIMS.unpack(claims)
     if log_time >= end:
         raise InvalidToken("the token has expired: log in again")

@@ -3,17 +3,18 @@
 from typing import Final, Literal
 
 LIMITS_LEVEL: Final = 5
-"""The first feature level at which apply enforces ``Submission.limits``, and removing a user ends
-the user's sessions and leases.
+"""The first feature level with per-user session and lease limits.
+
+From this level on, removing a user also deletes the user's sessions and leases.
 """
 
 ADMIN_RESERVE: Final = 64
 """Connections, sessions or watches that only administrators get, on top of the shared limit."""
 ADMIN_SHARE: Final = 16
-"""An administrator that holds this many cannot use the reserve, so that one cannot exhaust it."""
+"""An administrator with this many connections, sessions or watches cannot use ADMIN_RESERVE."""
 
 UNPRIVILEGED_CONNECTIONS_MAX: Final = 16
-"""Client streams of a user without any permission, on one node."""
+"""The maximum number of client streams on one node for a user without any permission."""
 
 
 UNSTORED_SESSION: Final = 1
@@ -24,7 +25,7 @@ because no entry has index 0."""
 def exceeded_limit(
     total: int, total_max: int, own: int, own_max: int, *, is_administrator: bool
 ) -> Literal["total", "user"] | None:
-    """Return the limit that one more item of a user would exceed, if any.
+    """Return which limit one more connection, session or watch of a user would exceed, or None.
 
     The user holds `own` of the `total` items. An `own_max` of 0 is no limit.
 

@@ -25,11 +25,11 @@ from dns.rdatatype import RdataType
 from kvorum_server.discovery.records import Records, ZoneView, encode_record, to_bytes
 
 QUERY_BYTES_MAX = 512
-"""Enough for the longest name and a few EDNS options. Longer queries are not parsed."""
+"""The size limit of a DNS query, which fits the longest name and a few EDNS options."""
 UDP_BYTES_MAX = 1232
-"""The largest size that avoids fragmentation on any network (dnsflagday.net/2020)."""
+"""The largest UDP response that avoids fragmentation on any network (dnsflagday.net/2020)."""
 UDP_BYTES_MIN = 512
-"""The size that every resolver accepts."""
+"""The UDP response size that every resolver accepts."""
 TCP_BYTES_MAX = 65_535
 
 WHOLE_ZONES = (RdataType.AXFR, RdataType.IXFR)
@@ -43,8 +43,8 @@ _SAME_NAME = b"\xc0\x0c"
 """A compression pointer to the name in the question, which follows the header."""
 
 
-class MalformedQuestion(Exception):
-    """The bytes are not a DNS query.
+class MalformedQuery(Exception):
+    """The received bytes are not a valid DNS query.
 
     No response is sent, because two servers could otherwise reply to each other forever.
     """
@@ -73,7 +73,7 @@ class DnsResponder:
         """Return the response to `query`. `view` is None if the cluster's state is unknown.
 
         A UDP response is limited to UDP_BYTES_MAX and to the size that the client advertises; the
-        client must use TCP for more. Raise MalformedQuestion for an invalid query.
+        client must use TCP for more. Raise MalformedQuery for an invalid query.
         """
         question = _parse(query)
         size_max = max(UDP_BYTES_MIN, min(question.payload, UDP_BYTES_MAX))
@@ -84,7 +84,7 @@ class DnsResponder:
     def point_to_tcp(self, query: bytes) -> bytes:
         """Return an empty, truncated response, which makes the client retry over TCP.
 
-        The response is no longer than the query. Raise MalformedQuestion for an invalid query.
+        The response is no longer than the query. Raise MalformedQuery for an invalid query.
         """
         return _encode(_parse(query), DnsReply(flags=Flag.TC), UDP_BYTES_MIN)
 
@@ -131,13 +131,15 @@ class DnsResponder:
 
 def _parse(query: bytes) -> Message:
     if len(query) > QUERY_BYTES_MAX:
-        raise MalformedQuestion(f"{len(query)} bytes; a query may have at most {QUERY_BYTES_MAX}")
+        raise MalformedQuery(
+            f"the DNS query has {len(query)} bytes; the limit is {QUERY_BYTES_MAX}"
+        )
     try:
         message = dns.message.from_wire(query)
     except dns.exception.DNSException as error:
-        raise MalformedQuestion(str(error)) from None
+        raise MalformedQuery(str(error)) from None
     if message.flags & Flag.QR or len(message.question) != 1:
-        raise MalformedQuestion("the message is not a query with exactly one question")
+        raise MalformedQuery("the message is not a query with exactly one question")
     return message
 
 

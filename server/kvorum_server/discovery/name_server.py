@@ -1,6 +1,6 @@
 """The DNS server: UDP and TCP on one port, with responses from ``answers.py``.
 
-Each query is answered immediately, between two turns, from the node's current view. Queries are
+Each query is answered immediately from the node's view of the cluster. Queries are
 unauthenticated, so the server limits the query rate (``rate_limit.py``), the number of TCP
 connections, their idle time, and the data buffered for clients that do not read.
 """
@@ -28,7 +28,7 @@ LENGTH_BYTES = 2
 
 
 class NameServer:
-    """Serves ``dns_listen`` from :meth:`start` until :meth:`close`, using the current ``view``."""
+    """A DNS server on ``dns_listen``. ``view`` returns the members to publish."""
 
     def __init__(
         self, config: Config, view: Callable[[], ZoneView | None], counts: Counts | None = None
@@ -81,7 +81,7 @@ class NameServer:
 
     def answer_datagram(self, query: bytes, source: str) -> bytes | None:
         """Return the response to a UDP query, or None to drop it."""
-        match self._over_udp.judge(source, self._clock()):
+        match self._over_udp.admit(source, self._clock()):
             case RateDecision.ANSWER:
                 return self._or_none(lambda: self._answers.answer(query, self._view()))
             case RateDecision.POINT_TO_TCP:
@@ -93,7 +93,7 @@ class NameServer:
 
     def answer_over_tcp(self, query: bytes, source: str) -> bytes | None:
         """Return the response to a TCP query, or None to close the connection."""
-        if self._over_tcp.judge(source, self._clock()) is not RateDecision.ANSWER:
+        if self._over_tcp.admit(source, self._clock()) is not RateDecision.ANSWER:
             self.counts.limited += 1
             return None
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
@@ -102,7 +102,7 @@ class NameServer:
         """Return the result of `answer`, or count the query as malformed if it raises.
 
         Every exception is caught, so that no datagram can stop the node. Tests check that only
-        MalformedQuestion occurs.
+        MalformedQuery occurs.
         """
         try:
             made = answer()

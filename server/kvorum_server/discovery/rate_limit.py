@@ -36,7 +36,7 @@ class RateLimit:
     a window tracks no more networks than it has answered queries.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
-    >>> [limit.judge("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
+    >>> [limit.admit("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
     ['ANSWER', 'DROP', 'POINT_TO_TCP', 'ANSWER']
     """
 
@@ -47,7 +47,7 @@ class RateLimit:
         self._total = 0
         self._networks: Counter[str] = Counter()
 
-    def judge(self, source: str, now: float) -> RateDecision:
+    def admit(self, source: str, now: float) -> RateDecision:
         """Return how to handle a query from the address `source`.
 
         A legitimate client may share a network that is over its limit. Every second query from such

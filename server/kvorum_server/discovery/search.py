@@ -25,7 +25,7 @@ RETRY_SECONDS = 1.0
 ANSWER_SECONDS_MAX = 2.0
 
 
-class NotYet(Exception):
+class DiscoveryIncomplete(Exception):
     """Discovery is incomplete. The message is one line that states what is missing."""
 
 
@@ -65,7 +65,7 @@ async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Fou
     while True:
         try:
             found = await _discover(config, dialler)
-        except NotYet as missing:
+        except DiscoveryIncomplete as missing:
             if str(missing) != last_reason:
                 last_reason = str(missing)
                 log.info("waiting for DNS", reason=last_reason)
@@ -79,7 +79,7 @@ async def search(config: Config, dialler: NodeDialler) -> Found | None:
     """Run discovery once. Return None if it is incomplete."""
     try:
         return await _discover(config, dialler)
-    except NotYet:
+    except DiscoveryIncomplete:
         return None
 
 
@@ -88,11 +88,13 @@ async def _discover(config: Config, dialler: NodeDialler) -> Found:
     others = [address for name, address in addresses.items() if name != config.name]
     belong = await asyncio.gather(*(belongs_to_cluster(one, dialler) for one in others))
     members = [one for one, belongs in zip(others, belong, strict=True) if belongs]
-    return judge(config, addresses, members)
+    return join_or_bootstrap(config, addresses, members)
 
 
-def judge(config: Config, addresses: Mapping[str, str], members: Sequence[str]) -> Found:
-    """Decide whether to join or bootstrap a cluster. Raise NotYet if neither is possible.
+def join_or_bootstrap(
+    config: Config, addresses: Mapping[str, str], members: Sequence[str]
+) -> Found:
+    """Decide whether to join or bootstrap a cluster, or raise DiscoveryIncomplete.
 
     `addresses` are the SRV records by node name, and `members` the addresses of nodes that already
     have a cluster. If there are members, this node joins through them, as with ``join``. Otherwise
@@ -102,28 +104,31 @@ def judge(config: Config, addresses: Mapping[str, str], members: Sequence[str]) 
     node waits until the records name exactly ``discovery_nodes`` nodes, including itself. Nodes
     that have seen different records reject each other.
 
-    >>> judge(Config(name="n4", discovery_srv="_kvorum._tcp.a"), {"n1": "a:1"}, ["a:1"]).members
+    >>> config = Config(name="n4", discovery_srv="_kvorum._tcp.a")
+    >>> join_or_bootstrap(config, {"n1": "a:1"}, ["a:1"]).members
     ('a:1',)
     """
     if members:
         return Found(members=tuple(members))
-    named = f"{config.discovery_srv} names {', '.join(sorted(addresses)) or 'nobody'}"
+    named = f"{config.discovery_srv} names {', '.join(sorted(addresses)) or 'no nodes'}"
     if len(addresses) != config.discovery_nodes:
-        raise NotYet(
-            f"{named}: no running cluster, and a new one begins with {config.discovery_nodes} "
-            "nodes (discovery_nodes)"
+        raise DiscoveryIncomplete(
+            f"{named}; none of them belongs to a running cluster, and a new cluster needs exactly "
+            f"{config.discovery_nodes} nodes (discovery_nodes)"
         )
     if config.name not in addresses:
-        raise NotYet(f"{named}, but not {config.name}")
+        raise DiscoveryIncomplete(
+            f"{named}, but not {config.name}; add an SRV record for this node"
+        )
     text = ",".join(f"{name}={address}" for name, address in sorted(addresses.items()))
     try:
         return Found(InitialCluster.parse(text))
     except ConfigError as error:
-        raise NotYet(f"{named}, which cannot form a cluster: {error}") from None
+        raise DiscoveryIncomplete(f"{named}, which cannot form a cluster: {error}") from None
 
 
 async def find_nodes(text: str) -> dict[str, str]:
-    """Return the address of each node in the SRV records, by name. Raise NotYet on failure.
+    """Return each node's address by name from the SRV records, or raise DiscoveryIncomplete.
 
     With the system resolver, host names are kept, because they outlive IP addresses. With an
     explicit DNS server, IP addresses are used, because other nodes may be unable to resolve its
@@ -132,7 +137,7 @@ async def find_nodes(text: str) -> dict[str, str]:
     service = discovery_name(text)
     answer = await look_up(service)
     if answer.error_text:
-        raise NotYet(f"{text} {answer.error_text}")
+        raise DiscoveryIncomplete(f"{text} {answer.error_text}")
     addresses: dict[str, str] = {}
     for record in answer.records:
         name = record.target.partition(".")[0]

@@ -31,7 +31,7 @@ from kvorum_server.gateway.requests import WRITE_METHODS
 from kvorum_server.gateway.statuses import ending_for
 from kvorum_server.gateway.store import LEASE_METHODS, Serve, Streams, serve_lease_call
 from kvorum_server.gateway.user_clients import UserClients
-from kvorum_server.initial_cluster import is_everywhere, split_address
+from kvorum_server.initial_cluster import is_wildcard, split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard, status_of
 from kvorum_server.transport.http2.call import Call, CallHandler
@@ -237,7 +237,7 @@ def reachable(listen: str) -> str:
     >>> reachable("0.0.0.0:7400"), reachable("[::]:7400"), reachable("10.0.0.1:7400")
     ('127.0.0.1:7400', '[::1]:7400', '10.0.0.1:7400')
     """
-    if not is_everywhere(listen):
+    if not is_wildcard(listen):
         return listen
     host, port = split_address(listen)
     return f"[::1]:{port}" if ":" in host else f"127.0.0.1:{port}"

@@ -9,11 +9,14 @@ INTERVAL_SECONDS = 5.0
 INTERVALS = 120
 """The number of intervals kept, which covers ten minutes."""
 
-SLOW_PART = 0.99
+SLOW_QUANTILE = 0.99
 
 
 class ActivityLog:
-    """Call `look` more than once per interval. ``now`` is monotonic time in seconds."""
+    """Records request rates and latencies per interval, for the dashboard.
+
+    Call ``update`` more than once per interval. ``now`` is monotonic time in seconds.
+    """
 
     def __init__(self, instruments: Instruments, now: float) -> None:
         self._instruments = instruments
@@ -22,7 +25,7 @@ class ActivityLog:
         self._counts, self._refused = self._totals()
         self._syncs = list(instruments.syncs.counts)
 
-    def look(self, now: float) -> None:
+    def update(self, now: float) -> None:
         """Close the current interval if it has elapsed."""
         seconds = now - self._started_at
         if seconds < INTERVAL_SECONDS:
@@ -35,8 +38,8 @@ class ActivityLog:
             answered=sum(new),
             refused=refused - self._refused,
             median_ms=1000 * quantile(new, 0.5),
-            slow_ms=1000 * quantile(new, SLOW_PART),
-            slow_sync_ms=1000 * quantile(_since(self._syncs, syncs), SLOW_PART),
+            slow_ms=1000 * quantile(new, SLOW_QUANTILE),
+            slow_sync_ms=1000 * quantile(_since(self._syncs, syncs), SLOW_QUANTILE),
         )
         self._intervals.append((now, activity))
         self._started_at, self._counts, self._refused, self._syncs = now, counts, refused, syncs

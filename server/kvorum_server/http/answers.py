@@ -13,7 +13,7 @@ POLICY = {
 }
 
 
-def refuse(status: int, reason: str) -> NoReturn:
+def raise_http_error(status: int, reason: str) -> NoReturn:
     """Raise an HTTP error whose JSON body contains `reason`."""
     kinds = {
         400: web.HTTPBadRequest,

@@ -15,8 +15,8 @@ from aiohttp.typedefs import Handler
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
 from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRefused, Logins
 from kvorum_server.gateway.overview import cluster_overview, keys_with
-from kvorum_server.http.answers import POLICY, refuse
-from kvorum_server.http.origins import flaw_in
+from kvorum_server.http.answers import POLICY, raise_http_error
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -33,7 +33,11 @@ Client = Callable[[RemoteCaller], AbstractAsyncContextManager[AsyncClient]]
 
 
 class Dashboard:
-    """``client`` returns a client that acts for a caller. ``hosts`` returns the node host names."""
+    """Serves the dashboard's page, login and JSON API.
+
+    ``client`` returns a kvorum client that acts for a caller. ``hosts`` returns the host names at
+    which the page may be opened.
+    """
 
     def __init__(
         self,
@@ -63,9 +67,10 @@ class Dashboard:
 
         async def handle(request: web.Request) -> web.StreamResponse:
             headers = request.headers
-            reason = flaw_in(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
-            if reason:
-                refuse(403, reason)
+            try:
+                check_origin(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
+            except ForbiddenOrigin as error:
+                raise_http_error(403, str(error))
             return await handler(request)
 
         return handle
@@ -81,17 +86,17 @@ class Dashboard:
         """Exchange a password for a token cookie."""
         # Requiring JSON blocks cross-site form posts.
         if request.content_type != "application/json":
-            refuse(415, "a login request must be JSON with user and password")
+            raise_http_error(415, "a login request must be JSON with user and password")
         try:
             given = await request.json()
             name, password = str(given["user"]), str(given["password"])
         except (ValueError, KeyError, TypeError, RecursionError):
-            refuse(400, "a login request must have a user and a password")
+            raise_http_error(400, "a login request must have a user and a password")
         caller = caller_of(request)
         try:
             token = self._logins.issue(await self._logins.check(name, password, caller))
         except LoginRefused as refusal:
-            refuse(401 if refusal.is_wrong else 503, str(refusal))
+            raise_http_error(401 if refusal.is_wrong else 503, str(refusal))
         answer = web.json_response({"user": name}, headers=POLICY)
         answer.set_cookie(
             TOKEN_COOKIE,
@@ -137,10 +142,10 @@ async def _with_http_errors(answer: Awaitable[dict[str, object]]) -> dict[str, o
     try:
         return await answer
     except InvalidRequest as error:
-        refuse(400, str(error))
+        raise_http_error(400, str(error))
     except Unauthenticated as error:
-        refuse(401, str(error))
+        raise_http_error(401, str(error))
     except PermissionDenied as error:
-        refuse(403, str(error))
+        raise_http_error(403, str(error))
     except KvorumError as error:
-        refuse(503, str(error))
+        raise_http_error(503, str(error))

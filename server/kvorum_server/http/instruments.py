@@ -49,7 +49,7 @@ class Histogram:
 
 
 class Instruments:
-    """The instruments of one node. All times are seconds on the same clock."""
+    """The counters and histograms of one node. All times are seconds on the same clock."""
 
     def __init__(self) -> None:
         self.requests: dict[str, Histogram] = {}
@@ -60,7 +60,7 @@ class Instruments:
         """Rejections by error code, including requests that were rejected without being decoded."""
         self.turns = Histogram()
         self.commits = Histogram()
-        """Time on the leader from the turn that created an entry to the turn that committed it."""
+        """Time on the leader from creating a log entry to committing it."""
         self.syncs = Histogram()
         self.transitions: Counter[str] = Counter()
         """Logged state transitions, by name."""
@@ -68,8 +68,8 @@ class Instruments:
         self.leader_changes = 0
         self._leaders: dict[GroupId, str | int] = {}
 
-    def turned(self, effects: Effects, begun_at: float, ended_at: float) -> None:
-        """Record a completed turn whose replies have been sent."""
+    def record_turn(self, effects: Effects, begun_at: float, ended_at: float) -> None:
+        """Record the metrics of one processed batch of events, after its replies are sent."""
         self.turns.observe(ended_at - begun_at)
         for served in effects.served:
             self._count(served, ended_at)

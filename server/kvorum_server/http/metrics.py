@@ -88,7 +88,11 @@ def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
 
 def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterator[Metric]:
     for name, text, histogram in (
-        ("turn", "Duration of a turn, which blocks the event loop.", instruments.turns),
+        (
+            "turn",
+            "Duration of a turn (one batch of events), which blocks the event loop.",
+            instruments.turns,
+        ),
         ("commit", "Time from append to commit, on the leader.", instruments.commits),
         ("log_sync", "Duration of a write-ahead log sync.", instruments.syncs),
     ):
@@ -167,7 +171,7 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
 
 
 def _spare_voters(status: StatusResponse) -> Metric:
-    """Return the spare voters of the groups led here. Only a leader knows which voters respond."""
+    """Return the metric of how many more voters may fail, for each group that this node leads."""
     spare = GaugeMetricFamily(
         "kvorum_group_spare_voters",
         "On the leader: number of further voters that can fail without losing the quorum.",

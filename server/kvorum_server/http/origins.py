@@ -11,24 +11,23 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 
-def flaw_in(host: str, origin: str, known: Iterable[str]) -> str:
-    """Return a one-line reason to reject a request with these headers, or an empty string.
+class ForbiddenOrigin(Exception):
+    """The Host or Origin header of a request is not allowed."""
+
+
+def check_origin(host: str, origin: str, known: Iterable[str]) -> None:
+    """Raise ForbiddenOrigin if a request with these Host and Origin headers is not allowed.
 
     `known` contains the host names of the cluster's nodes.
 
-    >>> flaw_in("10.0.0.7:7400", "", ()), flaw_in("localhost:7400", "http://localhost:7400", ())
-    ('', '')
-    >>> flaw_in("db1:7400", "", ["db1"]), flaw_in("evil.example", "", ["db1"])
-    ('', "no node is called 'evil.example'; if it should be, name it in --http-hosts")
-    >>> flaw_in("db1:7400", "https://evil.example", ["db1"])
-    'pages of https://evil.example may not ask this node'
+    >>> check_origin("10.0.0.7:7400", "", ())
+    >>> check_origin("db1:7400", "http://db1:7400", ["db1"])
     """
     name = _name_in(host)
     if not (_is_address(name) or name == "localhost" or name in {one.lower() for one in known}):
-        return f"no node is called {name!r}; if it should be, name it in --http-hosts"
+        raise ForbiddenOrigin(f"unknown host name {name!r}; to allow it, add it to --http-hosts")
     if origin and urlsplit(origin).netloc.lower() != host.lower():
-        return f"pages of {origin} may not ask this node"
-    return ""
+        raise ForbiddenOrigin(f"cross-origin requests from {origin} are not allowed")
 
 
 def _name_in(host: str) -> str:

@@ -10,7 +10,7 @@ from aiohttp.typedefs import Handler
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
 from kvorum_server.clients.logins import LoginRefused, Logins
-from kvorum_server.http.answers import refuse
+from kvorum_server.http.answers import raise_http_error
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.initial_cluster import split_address
@@ -191,7 +191,7 @@ class HttpServer:
         error = self._refuse(request.path, caller)
         if error is not None:
             is_unknown = error.code == UNAUTHENTICATED
-            refuse(401 if is_unknown else 403, error.message)
+            raise_http_error(401 if is_unknown else 403, error.message)
 
     def _probes(self) -> list[web.RouteDef]:
         return [

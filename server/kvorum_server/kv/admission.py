@@ -32,7 +32,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.wire.tokens import TokenRange, tag_of
 from kvorum_server.config import Config
-from kvorum_server.kv.refusal import Refusal, check_token
+from kvorum_server.kv.rejection import Rejection, check_token
 from kvorum_server.kv.request_ids import check_request
 from kvorum_server.state_machine import CATALOG_COMMANDS, SEQUENTIAL_DIGITS
 
@@ -105,13 +105,16 @@ class Admission:
                 check(getattr(submission, arm))
             if submission.HasField("request"):
                 check_request(submission, arm)
-        except Refusal as refusal:
-            return refusal.error
+        except Rejection as rejection:
+            return rejection.error
         if submission.session and not submission.sequence:
-            return _invalid("sequences of a session start at 1").error
+            return _invalid(
+                "the command has a session but no sequence number; sequence numbers start at 1"
+            ).error
         if arm == "prepare" and not submission.session:
             return _invalid(
-                "a transaction needs a session, so that it cannot be prepared twice"
+                "a prepare command requires a session, so that a retry does not prepare the "
+                "transaction twice"
             ).error
         return None
 
@@ -149,7 +152,10 @@ class Admission:
         self._key(increment.key)
         bounded = increment.HasField("minimum") and increment.HasField("maximum")
         if bounded and increment.minimum > increment.maximum:
-            raise _invalid("the minimum is greater than the maximum")
+            raise _invalid(
+                f"the increment's minimum ({increment.minimum}) is greater than its maximum "
+                f"({increment.maximum})"
+            )
 
     def _lease_grant(self, grant: LeaseGrant) -> None:
         if grant.lease < 0:
@@ -167,7 +173,7 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, depth: int) -> int:
-        """Validate all operations and compares, and return `count` plus their number."""
+        """Validate the operations and compares of `txn`, and return `count` plus their number."""
         config = self._config
         _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")
         count += len(txn.compares) + len(txn.success) + len(txn.failure)
@@ -190,9 +196,21 @@ class Admission:
     def _compare(self, compare: Compare) -> None:
         self._range(compare.key, compare.range_end)
         if compare.WhichOneof("target") is None:
-            raise Refusal(ErrorCode.MALFORMED, "a compare has no target")
+            raise Rejection(
+                ErrorCode.MALFORMED,
+                (
+                    "a compare has no target; set value, version, create_revision, mod_revision or "
+                    "lease"
+                ),
+            )
         if compare.relation not in Compare.Relation.values():
-            raise Refusal(ErrorCode.MALFORMED, f"unknown relation {compare.relation}")
+            raise Rejection(
+                ErrorCode.MALFORMED,
+                (
+                    f"a compare has the unknown relation {compare.relation}; use EQUAL, NOT_EQUAL, "
+                    "LESS or GREATER"
+                ),
+            )
 
     def _operation(self, operation: Operation) -> None:
         match operation.WhichOneof("operation"):
@@ -213,7 +231,7 @@ class Admission:
             case "lease_revoke":
                 _always_valid(operation.lease_revoke)
             case _:
-                raise Refusal(ErrorCode.MALFORMED, "an operation of the transaction is empty")
+                raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _transaction_range(self, query: Range) -> None:
         self._range(query.key, query.range_end)
@@ -230,7 +248,7 @@ class Admission:
         _at_most(limit, "transaction_keys_max", len(command.participants), "participants")
 
     def _part(self, part: TransactionPart) -> None:
-        """Validate the size and keys of `part`, and that it writes each key at most once."""
+        """Validate a transaction's reads and writes in one partition, and reject duplicates."""
         self._request(part.ByteSize())
         count = len(part.reads) + len(part.scans) + len(part.writes)
         limit = self._config.transaction_keys_max
@@ -254,7 +272,7 @@ class Admission:
                     key = operation.increment.key
                     self._increment(operation.increment)
                 case _:
-                    raise Refusal(
+                    raise Rejection(
                         ErrorCode.MALFORMED,
                         "a transaction can write only with put, delete and increment",
                     )
@@ -277,7 +295,7 @@ class Admission:
     def _ttl(self, ttl_ms: int) -> None:
         shortest, longest = self._config.lease_ttl_ms_min, self._config.lease_ttl_ms_max
         if not shortest <= ttl_ms <= longest:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"a ttl of {ttl_ms} ms is not between lease_ttl_ms_min ({shortest}) and "
                 f"lease_ttl_ms_max ({longest})",
@@ -311,8 +329,12 @@ def _names_transaction(command: PreCommit | Recover) -> None:
 
 def _identity(transaction: TransactionId) -> None:
     if len(transaction.number) != TRANSACTION_NUMBER_BYTES:
-        raise Refusal(
-            ErrorCode.MALFORMED, f"a transaction number must have {TRANSACTION_NUMBER_BYTES} bytes"
+        raise Rejection(
+            ErrorCode.MALFORMED,
+            (
+                f"a transaction number must have {TRANSACTION_NUMBER_BYTES} bytes, not "
+                f"{len(transaction.number)}"
+            ),
         )
 
 
@@ -323,17 +345,20 @@ def _reject_reserved(key: bytes) -> None:
 
 def _reject_unknown(arm: str | None) -> None:
     if arm in CATALOG_COMMANDS:
-        raise _invalid(f"{arm} is a command of the catalog (group 0)")
-    raise Refusal(ErrorCode.MALFORMED, "the submission has no command that this node knows")
+        raise _invalid(f"{arm} is a command of the catalog (group 0), but was sent to a partition")
+    raise Rejection(
+        ErrorCode.MALFORMED,
+        "the request contains no command, or one that this node's release does not support",
+    )
 
 
-def _invalid(message: str) -> Refusal:
-    return Refusal(ErrorCode.INVALID_REQUEST, message)
+def _invalid(message: str) -> Rejection:
+    return Rejection(ErrorCode.INVALID_REQUEST, message)
 
 
 def _at_most(limit: int, option: str, found: int, what: str) -> None:
     if found > limit:
-        raise Refusal(ErrorCode.LIMIT_EXCEEDED, f"{found} {what} exceed {option} ({limit})")
+        raise Rejection(ErrorCode.LIMIT_EXCEEDED, f"{found} {what} exceed {option} ({limit})")
 
 
 # --- Duplicate writes ---
@@ -382,7 +407,7 @@ def _add(put: set[_Keys], keys: _Keys, deleted: _Ranges) -> None:
 
 
 def _overlaps(start: bytes, range_end: bytes, keys: _Keys) -> bool:
-    """Return whether the range contains any of `keys`."""
+    """Return whether the range from `start` contains a key between the two bounds in `keys`."""
     first, last = keys
     if not range_end:
         return first <= start <= last

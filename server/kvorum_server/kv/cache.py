@@ -1,9 +1,9 @@
-"""A cache of recently used current rows, so that most puts and gets of hot keys skip the engine.
+"""A cache of the current values of recently used keys, so that hot keys skip the engine.
 
-All partitions of a node share one cache. A row key starts with its space, and only one state
-machine writes to a space. Every change calls ``put`` or ``forget`` before the next read, so the
-cache agrees with the overlay and the engine. Rows of a dropped space simply age out, because a
-running node never reuses a space.
+All partitions of a node share one cache. A row key starts with its replica's prefix (its *space*),
+and only one state machine writes to a space. Every change calls ``put`` or ``forget`` before the
+next read, so the cache agrees with the overlay and the engine. Rows of a dropped space simply age
+out, because a running node never reuses a space.
 """
 
 ROW_OVERHEAD_BYTES = 160

@@ -17,11 +17,13 @@ Position = tuple[int, int]
 """A revision and the index of an event within it."""
 
 Change = tuple[Position, bytes, bytes, int]
-"""Position, key, version, and the revision of the previous version (0 = none)."""
+"""A watch event: position, key, encoded version, and the previous version's revision (or 0)."""
 
 
 class Changes:
-    """The events of one group. Use it only after a turn's rows are written and before the next
+    """Reads the watch events of one group, from memory if they are recent and otherwise from rows.
+
+    Use it only after the rows of a turn (one batch of events) are written, and before the next
     turn.
 
     Events are read in order from the *event* rows. The events of the latest turn are also kept in
@@ -58,7 +60,10 @@ class Changes:
         return self._versions.revision + 1, 0
 
     def listen(self) -> None:
-        """Keep new events in memory. Called after each turn and when the first watch starts."""
+        """Start a new in-memory buffer of watch events, discarding the previous one.
+
+        Called when the first watch starts, and after the events of each batch are delivered.
+        """
         self._versions.recent, self._versions.replaced = [], {}
         self._recent_from = self.next_position
         self.oldest_revision = self._versions.compacted_revision + 1
@@ -68,7 +73,7 @@ class Changes:
         self._versions.recent, self._versions.replaced = None, {}
 
     def since(self, position: Position) -> Iterator[Change]:
-        """Yield all events from `position` in order. It must not precede ``oldest_revision``."""
+        """Yield all watch events from `position` on, in order. It must not be compacted."""
         assert position[0] >= self.oldest_revision, "the position is compacted"
         last_revision = number = 0
         for superseded, key, version in self._read(position):

@@ -1,7 +1,7 @@
 """When to compact the history, and how to reclaim its space.
 
 Compaction is a cheap log command. It only raises the compacted revision C, and reads below C are
-rejected from then on. Each replica later deletes the unreachable rows in slices, at its own pace.
+rejected from then on. Each replica later deletes the unreachable rows in small batches.
 This cleanup is not logged, so apply must never depend on its progress.
 """
 
@@ -31,19 +31,19 @@ from kvorum_server.storage.rows import (
 )
 
 SAMPLES = 16
-"""Revision ages are sampled at intervals of ``history_age_ms / SAMPLES``."""
+"""The number of (time, revision) samples kept per ``history_age_ms``, to estimate revision ages."""
 
 SLACK = 10
-"""Compaction by count waits until the limit is exceeded by 1/SLACK, so that it is infrequent."""
+"""The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""
 
 
 class Cleaner:
-    """Deletes the compacted rows of one space. Its cursor is stored, so it resumes after a restart.
+    """Deletes one replica's compacted history in batches, and resumes after a restart.
 
-    It deletes event rows from the oldest up to the last entry that is entirely at or below C. Each
-    event is visited once, so the cost is proportional to the number of writes. The cursor row is
-    written together with the deletions. Without it, every slice would have to skip the engine's
-    tombstones for the rows deleted earlier.
+    It deletes event rows from the oldest up to the last entry that is entirely at or below the
+    compacted revision. Each event is visited once, so the cost is proportional to the number of
+    writes. A cursor row is written together with the deletions. Without it, every batch would have
+    to skip the engine's tombstones for the rows deleted earlier.
     """
 
     __slots__ = (
@@ -89,7 +89,7 @@ class Cleaner:
     def _clear(self, row: bytes, compacted_revision: int) -> int:
         """Clean up the history rows for each event in `row`, and return the number of events.
 
-        For an event (key, r) that superseded revision p:
+        Let C be `compacted_revision`. For an event (key, r) that superseded revision p:
 
         1. The history row (key, p) is deleted, because reads at C or above see (key, r) or a newer
            version.
@@ -127,10 +127,10 @@ class Retention:
         self._revisions_max = config.history_revisions_max
         self._age_ms = config.history_age_ms
         self._samples: deque[tuple[int, int]] = deque()
-        """(stamp, revision at that time) pairs, oldest first; see ``SAMPLES``."""
+        """(log time, revision at that time) pairs, oldest first; see ``SAMPLES``."""
 
     def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
-        """Sample the stamps of event rows, evenly across the retained revisions."""
+        """Rebuild the age samples from stored events, evenly across the retained revisions."""
         prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)
         for sampled in range(oldest_revision, revision + 1, step):

@@ -1,9 +1,9 @@
 """Transaction outcome records, kept by the group that decided the transaction.
 
-A record lists the participants that have not finished. Once all have finished, it remains as a
-*mark*, so that the outcome can still be queried. After ``transaction_outcome_retention_ms``, the
-leader proposes to delete marks, oldest first. The outcome in a record never changes, and a record
-with unfinished participants is never deleted.
+A record lists the participants that have not finished. Once all have finished, the record is
+*completed*, and remains so that the outcome can still be queried. After
+``transaction_outcome_retention_ms``, the leader proposes to delete completed records, oldest first.
+The outcome in a record never changes, and a record with unfinished participants is never deleted.
 """
 
 from collections.abc import Container, Iterator
@@ -28,7 +28,7 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
 FORGET_STEP_MS = 1000
-"""Marks are deleted in batches that span this much log time, or the retention if it is shorter."""
+"""Old transaction outcomes are deleted in batches that span at most this many milliseconds."""
 
 SKIP_UNSETTLED_LEVEL = 5
 
@@ -44,13 +44,13 @@ class Decision(NamedTuple):
 
 
 class Decisions:
-    """The outcome records of one group.
+    """The stored outcomes of the transactions that one group has decided.
 
-    The rows are ordered by ``not_after``. Only records with unfinished participants are kept in
-    memory; marks can be numerous and are read on demand.
+    The rows are ordered by the transaction's deadline, ``not_after``. Only records with unfinished
+    participants are kept in memory; completed records can be numerous and are read on demand.
     """
 
-    __slots__ = ("_end", "_oldest_mark", "_overlay", "_prefix", "_retention_ms", "unsettled")
+    __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "_retention_ms", "unsettled")
 
     def __init__(self, *, space: int, overlay: Overlay, retention_ms: int) -> None:
         self._overlay = overlay
@@ -59,9 +59,8 @@ class Decisions:
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
         """Records with unfinished participants, by transaction number."""
-        self._oldest_mark = 0
-        """A lower bound for the ``not_after`` of all marks (log time, ms). Only the leader uses it.
-        """
+        self._oldest_completed = 0
+        """A lower bound for the deadlines of all completed records. Only the leader uses it."""
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
         """Return the recorded outcome, or PENDING if there is no record."""
@@ -83,40 +82,46 @@ class Decisions:
             self.unsettled[identity.number] = Decision(identity, outcome, since, participants)
         else:
             self.unsettled.pop(identity.number, None)
-            self._oldest_mark = min(self._oldest_mark, identity.not_after)
+            self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Remove the participants that have finished from a record."""
+        """Remove the groups that have applied a transaction's outcome from its unfinished list."""
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:
             identity, outcome, since, participants = decision
             left = tuple(group for group in participants if group not in settle.participants)
             self.record(identity, outcome, since, left)
 
-    def deferred_requests(self, under_way: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Yield a Finish request for each unfinished participant, unless one is in flight."""
+    def deferred_requests(self, in_flight: Container[bytes]) -> Iterator[DeferredRequest]:
+        """Yield a request to apply the outcome for each group that has not yet confirmed it.
+
+        Requests whose names are in `in_flight` are skipped.
+        """
         for number, decision in self.unsettled.items():
             for participant in decision.participants:
                 name = number + PARTICIPANT.pack(participant)
-                if name not in under_way:
+                if name not in in_flight:
                     yield _finish_request(name, decision, participant)
 
-    # --- Deleting marks ---
+    # --- Deleting completed records ---
 
     def forgettable(self, log_time: int) -> Forget | None:
-        """Return a Forget command if the oldest mark is past its retention, else None."""
+        """Return the command that deletes expired transaction outcomes, or None if none is due."""
         before = log_time - self._retention_ms
-        if before < self._oldest_mark + min(FORGET_STEP_MS, self._retention_ms):
+        if before < self._oldest_completed + min(FORGET_STEP_MS, self._retention_ms):
             return None
-        self._oldest_mark = log_time
+        self._oldest_completed = log_time
         for key, row in self._overlay.scan(self._prefix, self._end):
             if len(row) == DECIDED_ROW.size:
-                self._oldest_mark, _ = DECIDED_KEY.unpack_from(key, len(self._prefix))
+                self._oldest_completed, _ = DECIDED_KEY.unpack_from(key, len(self._prefix))
                 break
-        return Forget(before=before) if before > self._oldest_mark else None
+        return Forget(before=before) if before > self._oldest_completed else None
 
     def forget(self, forget: Forget, stamp: int, budget: Budget, level: int) -> None:
-        """Delete the marks that are past their retention at `stamp`, within `budget`."""
+        """Delete the completed records whose retention has expired at log time `stamp`.
+
+        `budget` limits the number of records.
+        """
         before = max(0, min(forget.before, stamp - self._retention_ms))
         old = []
         for key, row in self._overlay.scan(self._prefix, self._prefix + _first_key(before)):
@@ -126,7 +131,7 @@ class Decisions:
                 old.append(key)
             elif level >= SKIP_UNSETTLED_LEVEL:
                 # While a participant is down, its unsettled records (at most transactions_max)
-                # would use up the budget before the scan reaches a mark.
+                # would use up the budget before the scan reaches a completed one.
                 continue
             budget.keys_left -= 1
         for key in old:

@@ -64,12 +64,12 @@ class Footprint(NamedTuple):
 
 
 def footprint_of_range(start: bytes, range_end: bytes) -> Footprint:
-    """Return the footprint of a range query."""
+    """Return the read and write sets of a range query."""
     return Footprint(key_set([(start, range_end)]), key_set(()))
 
 
 def footprint_of_part(part: TransactionPart) -> Footprint:
-    """Return the footprint of a transaction in one group."""
+    """Return the keys that a transaction reads and writes in one group."""
     reads = [(read.key, b"") for read in part.reads]
     reads += [(scan.key, scan.range_end) for scan in part.scans]
     if part.everything:
@@ -79,7 +79,10 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
 
 
 def _is_point_write(write: Operation) -> bool:
-    """Admission rejects other operations, but it runs after the footprint is computed."""
+    """Return whether `write` changes a single key.
+
+    Validation rejects any other write in a transaction, but it runs later.
+    """
     return write.WhichOneof("operation") in ("put", "delete", "increment")
 
 
@@ -88,7 +91,10 @@ PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 
 
 def footprint_of_write(submission: Submission) -> Footprint:
-    """Return the footprint of one of the ``PLAIN_WRITES``; that of a txn covers both branches."""
+    """Return the keys that one of the ``PLAIN_WRITES`` reads and writes.
+
+    Both branches of a txn are included.
+    """
     accesses = list(_accesses(submission, submission.WhichOneof("command")))
     return Footprint(
         key_set(span for span, is_write in accesses if not is_write),
@@ -97,7 +103,7 @@ def footprint_of_write(submission: Submission) -> Footprint:
 
 
 def footprint_of_command(submission: Submission) -> Footprint | None:
-    """Return the footprint of a plain write, prepare or decide, and None for other commands."""
+    """Return the keys that a command reads and writes, or None if it cannot conflict on keys."""
     arm = submission.WhichOneof("command")
     if arm == "prepare":
         return footprint_of_part(submission.prepare.part)

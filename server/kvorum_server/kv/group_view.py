@@ -1,7 +1,7 @@
 """Conversion between the rows of a partition and the contents of a backup file.
 
-A backup reads the leases and the *current* rows from a fixed view, in slices, and encodes them in
-the file format. A restore creates the rows of a new group: current rows with their original
+A backup reads the leases and the *current* rows from an engine snapshot, in batches, and encodes
+them in the file format. A restore creates the rows of a new group: current rows with their original
 revisions and versions, and a meta row. Sessions, old versions and events are omitted, because
 commands sent to the old cluster do not apply to the new one.
 """
@@ -26,7 +26,7 @@ from kvorum_server.storage.rows import (
 from kvorum_server.types import GroupId
 
 REVISION_BUMP_DEFAULT = 1_000_000_000
-"""Larger than the number of writes by which a surviving replica or backup can be behind."""
+"""How far a restore or recovery advances revisions, to exceed any that were issued and lost."""
 
 LEASE_OWNERS_LEVEL = 5
 """The first feature level at which a backup stores the owners of leases."""
@@ -44,7 +44,7 @@ class Slice:
 
 
 class GroupView:
-    """A fixed view of a group, taken between two turns, for a backup. Close it after use.
+    """A point-in-time snapshot of a partition's keys and leases, for a backup. Close it after use.
 
     Raises NewerFormat or DamagedRows if the rows cannot be read.
     """
@@ -90,7 +90,9 @@ class GroupView:
 
 
 def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterator[Slice]:
-    """Group encoded items or leases into slices. An oversized one gets its own slice.
+    """Concatenate encoded items or leases into batches of at most `rows_max` and `bytes_max`.
+
+    An item larger than `bytes_max` gets its own batch.
 
     >>> list(slices([b"a", b"b", b"c"], rows_max=2, bytes_max=1000))
     [Slice(count=2, payload=b'ab'), Slice(count=1, payload=b'c')]
@@ -108,9 +110,10 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return a revision above all that may have been issued since revision `held`.
+    """Return the revision at which a restored group continues, given that it has reached `held`.
 
-    This is `now`, which increases with every call, or ``held + bump`` if `now` is not greater.
+    This is `now`, a lower bound such as the current time, or ``held + bump`` if `now` is not
+    greater than `held`.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -119,7 +122,7 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
 
 
 def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0) -> MetaRow:
-    """Return the meta row of a restored group, ahead of anything the old group reached.
+    """Return the log position and revision at which a group restored from a backup starts.
 
     The revision is the saved one plus `revision_bump`, or `revision_min` if that is above the saved
     one, which keeps it above earlier restores. All lower revisions are compacted. A client that
@@ -175,56 +178,63 @@ def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes
     return rows
 
 
-def impossible(saved: BackupGroup) -> str | None:
-    """Return why the counters in `saved` are invalid, or None if they are plausible.
+def group_error(saved: BackupGroup) -> str | None:
+    """Return why a backed-up group's revision, index, term or time is invalid, or None.
 
-    >>> impossible(BackupGroup(group=1, revision=0))
-    'group 1 cannot be at revision 0, index 0 and term 0'
+    >>> group_error(BackupGroup(group=1, revision=0))
+    'group 1 has an invalid position: revision 0, index 0, term 0, log time 0'
     """
     counters = saved.revision, saved.index, saved.term, saved.log_time
     if saved.revision >= FIRST_REVISION and max(counters) <= COUNTER_MAX:
         return None
     return (
-        f"group {saved.group} cannot be at revision {saved.revision}, index {saved.index} "
-        f"and term {saved.term}"
+        f"group {saved.group} has an invalid position: revision {saved.revision}, index "
+        f"{saved.index}, term {saved.term}, log time {saved.log_time}"
     )
 
 
-def impossible_lease(last: int, leases: Iterable[BackupLease]) -> str | None:
-    """Return why `leases` cannot follow the lease with id `last`, or None if they can.
+def leases_error(last: int, leases: Iterable[BackupLease]) -> str | None:
+    """Return why the `leases` in a backup are invalid, or None. Their ids must exceed `last`.
 
-    >>> impossible_lease(5, [BackupLease(5, 1000, False, False)])
-    'lease 5 with a ttl of 1000 ms cannot follow lease 5'
+    >>> leases_error(5, [BackupLease(5, 1000, False, False)])
+    'the leases are out of order: lease 5 follows lease 5'
     """
     for lease, ttl_ms, _, _, _ in leases:
-        if lease <= last or not 0 < ttl_ms <= COUNTER_MAX:
-            return f"lease {lease} with a ttl of {ttl_ms} ms cannot follow lease {last}"
+        if lease <= last:
+            return f"the leases are out of order: lease {lease} follows lease {last}"
+        if not 0 < ttl_ms <= COUNTER_MAX:
+            return f"lease {lease} has an invalid ttl of {ttl_ms} ms"
         last = lease
     return None
 
 
-def contradiction(
+def items_error(
     saved: BackupGroup, leases: Container[int], last_key: bytes, items: Sequence[BackupItem]
 ) -> str | None:
-    """Return why `items` cannot follow `last_key` in the saved group, or None if they can.
+    """Return why the `items` of a backed-up group are invalid, or None.
+
+    Their keys must ascend from `last_key`, and their leases must be in `leases`.
 
     Digests prove that a file is unchanged; this checks that its contents form a valid state.
 
     >>> item = BackupItem(b"k", b"v", 2, 9, 1, 0)
-    >>> contradiction(BackupGroup(group=1, revision=5), (), b"", [item])
-    "the item b'k' was written at revision 9, its group is at 5"
+    >>> items_error(BackupGroup(group=1, revision=5), (), b"", [item])
+    "the key b'k' was written at revision 9, but its group is only at revision 5"
     """
     for key, _, create_revision, mod_revision, version, lease in items:
         if key <= last_key:
-            return f"the item {key!r} does not follow {last_key!r}"
+            return f"the keys are out of order: {key!r} follows {last_key!r}"
         if mod_revision > saved.revision:
             return (
-                f"the item {key!r} was written at revision {mod_revision}, "
-                f"its group is at {saved.revision}"
+                f"the key {key!r} was written at revision {mod_revision}, but its group is only "
+                f"at revision {saved.revision}"
             )
         if not 0 < create_revision <= mod_revision or not 0 < version <= COUNTER_MAX:
-            return f"the item {key!r} was written before it was created, or not at all"
+            return (
+                f"the key {key!r} has invalid metadata: create revision {create_revision}, mod "
+                f"revision {mod_revision}, version {version}"
+            )
         if lease and lease not in leases:
-            return f"the item {key!r} has lease {lease}, which its group has not"
+            return f"the key {key!r} is attached to lease {lease}, which is not in the backup"
         last_key = key
     return None

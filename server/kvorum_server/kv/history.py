@@ -31,14 +31,14 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost, in rows, of following a pointer, which reads an event row of up to 64 KiB."""
+"""The cost of reading an old value from its event row (up to 64 KiB), counted in scanned rows."""
 
 
 WALKED_MAX = 16
-"""Versions of one key that a scan steps over before it seeks, which costs about as much."""
+"""How many old versions of one key a scan steps over before it seeks to the next key."""
 
 AFTER_REVISIONS = b"\xff"
-"""Sorts after every packed revision, because revisions are not negative."""
+"""A key suffix that sorts after every encoded revision."""
 
 
 class RowSource(Protocol):
@@ -56,11 +56,11 @@ class RowSource(Protocol):
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""Looks up the version for (chunk, key, revision) in the entry being applied."""
+"""Returns a key's version from the log entry being applied, given chunk, key and revision."""
 
 
 class History:
-    """Reads past versions of a group's keys. It holds only the table prefixes."""
+    """Reads the past versions of a group's keys."""
 
     __slots__ = ("_current_prefix", "_event_end", "_event_prefix", "_history_prefix", "space")
 
@@ -144,7 +144,7 @@ class History:
     def _scan(
         self, view: RowSource, table: Table, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Scan the query's range, skipping past the history of the key `beyond` if given."""
+        """Scan `table` over the query's range. If `beyond` is given, start after that key."""
         start, end = table_range(self.space, table, query.key, query.range_end)
         if beyond is not None and query.reverse:
             end = self._history_prefix + beyond
@@ -172,14 +172,21 @@ class History:
         if first is None and pending is not None:
             return pending(chunk, unescape(escaped), revision)
         if first is None:
-            raise DamagedRows(self.space, f"no event row holds revision {revision}")
+            raise DamagedRows(
+                self.space,
+                f"the history refers to revision {revision}, but its event row is missing",
+            )
         event_key, events = first
         last_revision, first_chunk = EVENT_KEY.unpack_from(event_key, PREFIX_BYTES)
         if chunk != first_chunk:
             other = view.get(self._event_prefix + EVENT_KEY.pack(last_revision, chunk))
             if other is None:
                 raise DamagedRows(
-                    self.space, f"event row {last_revision} has no chunk {chunk} for {revision}"
+                    self.space,
+                    (
+                        f"chunk {chunk} of event row {last_revision} is missing; it should "
+                        f"contain revision {revision}"
+                    ),
                 )
             events = other
         _, key_bytes, version_bytes = EVENT.unpack_from(events, offset)
@@ -187,5 +194,11 @@ class History:
         version_start = key_start + key_bytes
         version = events[version_start : version_start + version_bytes]
         if escape(events[key_start:version_start]) != escaped or mod_revision(version) != revision:
-            raise DamagedRows(self.space, f"revision {revision} points to another key's event")
+            raise DamagedRows(
+                self.space,
+                (
+                    f"the history row of revision {revision} points to the event of another key or "
+                    "revision"
+                ),
+            )
         return version

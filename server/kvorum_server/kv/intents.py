@@ -9,15 +9,13 @@ from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import TO_THE_END, LockTable
 from kvorum_server.kv.mvcc import Versions, lease_of
 from kvorum_server.kv.operations import Operations
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import mod_revision
 from kvorum_server.kv.scan import Budget
 
 
 class Intents:
-    """Validates transaction parts against a group's versions and locks, and writes
-    their intents.
-    """
+    """Validates a transaction's reads in one group, and prepares and applies its writes."""
 
     __slots__ = ("_leases", "_locks", "_operations", "_versions")
 
@@ -30,7 +28,7 @@ class Intents:
         self._locks = locks
 
     def validate(self, part: TransactionPart, budget: Budget) -> None:
-        """Raise Refusal if anything that `part` read has changed or is locked for writing."""
+        """Raise Rejection if a key that the transaction has read was changed or is write-locked."""
         versions, locks = self._versions, self._locks
         if part.everything:
             locks.check_read_range(b"", TO_THE_END)
@@ -44,7 +42,7 @@ class Intents:
             count = 0
             for _, version in versions.scan(scan.key, scan.range_end):
                 if budget.keys_left == 0:
-                    raise Refusal(
+                    raise Rejection(
                         ErrorCode.RANGE_TOO_LARGE, "the transaction has scanned too many keys"
                     )
                 budget.keys_left -= 1
@@ -55,12 +53,12 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate `part` and return its writes as intents."""
+        """Validate `part`, and return its writes as puts and deletes that can no longer fail."""
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]
 
     def check_leases(self, part: TransactionPart) -> None:
-        """Reject a validated part that depends on a key whose lease has expired or was revoked.
+        """Reject a transaction that depends on a key whose lease has expired or was revoked.
 
         Such a key is deleted as soon as it is unlocked, so a new lock would keep it alive.
         """
@@ -74,7 +72,7 @@ class Intents:
         for version in versions:
             lease = self._leases.find(lease_of(version))
             if lease is not None and lease.is_ending:
-                raise Refusal(
+                raise Rejection(
                     ErrorCode.LOCKED, "the lease of a key has ended and the key is being deleted"
                 )
 
@@ -92,10 +90,10 @@ class Intents:
                 number, _ = self._operations.sum_of(operation.increment)
                 return Operation(put=Put(key=key, value=b"%d" % number, ignore_lease=True))
             case _:
-                raise Refusal(ErrorCode.MALFORMED, "a transaction puts, deletes and increments")
+                raise Rejection(ErrorCode.MALFORMED, "a transaction puts, deletes and increments")
 
     def write(self, part: TransactionPart) -> None:
-        """Apply the intents. An increment keeps the key's lease; a put detaches it."""
+        """Apply the prepared writes in `part`. Only an increment keeps the key's lease."""
         versions = self._versions
         for operation in part.writes:
             if operation.HasField("delete"):
@@ -108,5 +106,5 @@ class Intents:
             versions.put(put.key, put.value, lease)
 
 
-def _conflict(what: str) -> Refusal:
-    return Refusal(ErrorCode.CONFLICT, f"{what} that the transaction has read was changed")
+def _conflict(what: str) -> Rejection:
+    return Rejection(ErrorCode.CONFLICT, f"{what} that the transaction has read was changed")

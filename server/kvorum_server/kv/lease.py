@@ -14,7 +14,7 @@ from typing import NamedTuple
 from kvorum_proto.command_pb2 import ErrorCode, LeaseKeepAlive, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.owners import Owners
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, encoded_owner, owner_in
 from kvorum_server.kv.session import POSITION_BITS
 from kvorum_server.storage.overlay import Overlay
@@ -27,15 +27,18 @@ from kvorum_server.storage.rows import (
     unescape,
 )
 
-LOOKS_MAX = 4096
-"""Maximum heap entries that one ``due`` call examines. On a new leader, all of them are stale."""
+HEAP_POPS_MAX = 4096
+"""The maximum number of deadline heap entries that one search for expired leases examines."""
 
 HEAP_SLACK = 64
 """Number of stale heap entries that are tolerated regardless of the number of leases."""
 
 TIMESTAMP_INTERVAL_MS = 3000
-"""The longest gap between the entries of a group with leases. Log time resumes at the last entry
-when all nodes restart, so this bounds the time that a lease can regain."""
+"""How often an idle group with leases appends an entry that records the time.
+
+After all nodes restart, log time resumes at the last entry, so this bounds the extra time that a
+lease gains.
+"""
 
 
 def timestamp_command() -> Submission:
@@ -109,7 +112,7 @@ class LeaseTable:
         self.user = 0
         """Number of the user whose command is being applied; 0 = may access every lease."""
         self.user_leases_max = 0
-        """The limit for that user, from the command being applied; 0 = none."""
+        """That user's lease limit, as recorded in the command; 0 = no limit."""
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -141,7 +144,7 @@ class LeaseTable:
         self._next_identity = index << POSITION_BITS
 
     def finish_entry(self) -> None:
-        """Write or delete the row of every lease that the entry changed."""
+        """Write or delete the row of every lease that the current log entry changed."""
         assert self._undo is None, "a transaction is still open"
         for identity in self._changed:
             key = self._prefix + LEASE_ID.pack(identity)
@@ -181,19 +184,19 @@ class LeaseTable:
     ) -> int:
         """Create a lease and return its id. If `identity` is 0, choose an id.
 
-        Raises Refusal if the id exists or a lease limit is reached.
+        Raises Rejection if the id exists or a lease limit is reached.
         """
         if identity in self._leases:
-            raise Refusal(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
+            raise Rejection(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
         if len(self._leases) >= self._leases_max:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED, f"the group has leases_max ({self._leases_max}) leases"
             )
         # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
         old = self._leases.get(replaced)
         is_refresh = old is not None and old.is_private and old.owner == self.user
         if not is_refresh and 0 < self.user_leases_max <= self.owners.count(self.user):
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"this user has user_leases_max ({self.user_leases_max}) leases in the group; "
                 "revoke some, or use fewer keys with a ttl",
@@ -215,7 +218,7 @@ class LeaseTable:
         return self._next_identity - 1
 
     def renew(self, identity: int) -> int:
-        """Renew a lease and return its TTL in milliseconds, or 0 if it is missing or ending."""
+        """Renew a lease and return its TTL (ms), or 0 if it is missing or being deleted."""
         lease = self.find_own(identity)
         if lease is None or lease.is_ending:
             return 0
@@ -235,18 +238,18 @@ class LeaseTable:
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Refusal unless a key that now has `present_lease` may be attached to this lease."""
+        """Raise Rejection unless a key that now has `present_lease` may move to this lease."""
         lease = self.find_own(identity)
         if lease is None:
-            raise Refusal(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
+            raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
         if lease.is_ending:
-            raise Refusal(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} is ending")
+            raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} is ending")
         if identity == present_lease:
             return
         if lease.is_private:
-            raise Refusal(ErrorCode.INVALID_REQUEST, f"lease {identity} belongs to another key")
+            raise Rejection(ErrorCode.INVALID_REQUEST, f"lease {identity} belongs to another key")
         if lease.keys >= self._keys_max:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
                 f"lease {identity} has lease_keys_max ({self._keys_max}) keys; grant another",
             )
@@ -284,13 +287,13 @@ class LeaseTable:
     # --- Expiry ---
 
     def due(self, log_time: int) -> list[int]:
-        """Return the expired and ending leases at `log_time`, up to the limit for one command.
+        """Return the leases that have expired or are being revoked, up to one command's limit.
 
-        The leases stay due, because the proposal may be lost.
+        Later calls return them again, because the proposal to delete them may be lost.
         """
         heap = self._heap
         found: dict[int, int] = {}
-        for _ in range(LOOKS_MAX):
+        for _ in range(HEAP_POPS_MAX):
             if not heap or heap[0][0] > log_time or len(found) == self._due_max:
                 break
             _, identity = heappop(heap)
@@ -306,7 +309,7 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease`, or delete it if it is private or ending and has no keys left."""
+        """Store `lease`, or delete it if it has no keys left and exists only for its keys."""
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 

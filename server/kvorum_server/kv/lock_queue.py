@@ -3,8 +3,9 @@
 A request that meets a lock is rejected and retried by its client. Under sustained load every retry
 would meet a newer lock, so the leader keeps a first-in, first-out queue with two kinds of entries:
 
-* A *waiter* stands for a request that was rejected as LOCKED. It is identified by its footprint.
-  The next reservation on those keys waits for it, and so do new locks if it has met a lock.
+* A *waiter* stands for a request that was rejected as LOCKED. It is identified by its footprint
+  (the keys that it reads and writes). The next reservation on those keys waits for it, and so do
+  new locks if it has met a lock.
 * A *reservation* is requested by a transaction that has failed several times, or by a backup. It is
   identified by a ticket. It delays only later reservations until its client *activates* it; from
   then on new locks and writes on its keys yield to it.
@@ -30,14 +31,14 @@ from kvorum_server.kv.footprint import (
     footprint_of_part,
 )
 from kvorum_server.kv.locks import LockTable
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 
 WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
 """Bounds of the time for which a waiter has priority after its latest attempt. Within them it is
 twice the longest interval between its attempts, which grows with the latency of its client."""
 
 TURN_ATTEMPTS_MAX = 8
-"""Commands that a waiter may send during its turn before the next reservation goes ahead."""
+"""How many attempts a queued request gets before the next reservation goes ahead of it."""
 
 WRITE_DELAY_MS_MAX = 2000
 """How long plain writes yield to one reservation. A slow transaction must not make them miss the
@@ -50,12 +51,15 @@ KEY_BYTES_MAX = 4 * MIB
 PRUNE_INTERVAL_MS = 100
 
 Name = bytes | Footprint
-"""The ticket of a reservation, or the footprint of a waiter."""
+"""The key of a queue entry: a reservation's ticket, or the keys that a blocked request uses."""
 
 
 @dataclass(slots=True)
 class QueueEntry:
-    """A waiter or a reservation. It has priority up to the log time ``until``."""
+    """A request that waits for locked keys, or a transaction's reservation of keys.
+
+    It has priority over newer requests until the log time ``until``.
+    """
 
     name: Name
     footprint: Footprint
@@ -63,19 +67,19 @@ class QueueEntry:
     seen_at: int
     until: int = 0
     rank: int = 0
-    """Its order among waiters and active reservations; 0 for a reservation that is not active."""
+    """The entry's priority order; 0 for a reservation that its client has not activated yet."""
 
     # Waiters only.
     blocks_locks: bool = False
     has_yielded: bool = False
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The number of the transaction that it has last tried to prepare during its turn."""
+    """The id of the transaction that this request last tried to prepare while it had priority."""
 
     # Reservations only.
     activated_at: int = 0
     barrier: int = 0
-    """The end of the log at activation. Commands up to there did not yield to it."""
+    """The last log index at activation. Commands up to it ignored this reservation."""
     is_released: bool = False
 
     @property
@@ -90,7 +94,7 @@ class QueueEntry:
 
 
 class LockQueue:
-    """The waiters and reservations of one group."""
+    """Orders the requests that compete for locked keys in one group, so that none starves."""
 
     __slots__ = (
         "_by_key",
@@ -127,11 +131,11 @@ class LockQueue:
 
     @property
     def has_waiters(self) -> bool:
-        """Whether the queue has any waiter, including expired ones that are not pruned yet."""
+        """Whether any blocked request is queued, including expired ones not yet removed."""
         return self._waiters > 0
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
-        """Add or remove the waiter of a command that has been applied with ``result``."""
+        """Queue a command that was blocked by a lock, or dequeue it once it has completed."""
         footprint = footprint_of_command(command)
         if footprint is None:
             return
@@ -153,7 +157,7 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Give priority to a request that has met a lock, or has yielded, and will be retried."""
+        """Queue a blocked request, so that its retry has priority over newer requests."""
         if self._meets_abandoned_lock(footprint, log_time):
             return
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
@@ -172,13 +176,13 @@ class LockQueue:
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
     def leave(self, footprint: Footprint) -> None:
-        """Remove the waiter with this footprint, if any: its request has passed the locks."""
+        """Dequeue the request that uses the keys in `footprint`; it is no longer blocked."""
         entry = self._entries.get(footprint)
         if entry is not None:
             self._remove(entry)
 
     def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
-        """End the turn of a prepared transaction that has committed after `locked_ms`."""
+        """Dequeue a transaction that has committed after holding its locks for `locked_ms`."""
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
         waiter = self._entries.get(footprint_of_part(part)) if self._waiters else None
@@ -190,8 +194,8 @@ class LockQueue:
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
         """Create, renew or release a reservation, and return whether its holder may proceed.
 
-        ``applied`` and ``last_index`` are log indexes of this replica. Raises Refusal if the queue
-        is full or waiting in it is pointless.
+        ``applied`` and ``last_index`` are log indexes of this replica. Raises Rejection if the
+        queue is full or waiting in it is pointless.
         """
         ticket = request.ticket
         if not request.hold_ms:
@@ -204,10 +208,22 @@ class LockQueue:
             if entry is not None:
                 self._remove(entry)
             if request.is_renewal:
-                raise Refusal(ErrorCode.CONFLICT, "the reservation has expired or was lost")
+                raise Rejection(
+                    ErrorCode.CONFLICT,
+                    (
+                        "the transaction's key reservation has expired or was lost in a leader "
+                        "change; retry the transaction"
+                    ),
+                )
             entry = self._add(ticket, footprint_of_part(request.part), log_time)
             if entry is None:
-                raise Refusal(ErrorCode.LIMIT_EXCEEDED, "the lock queue of the group is full")
+                raise Rejection(
+                    ErrorCode.LIMIT_EXCEEDED,
+                    (
+                        "the lock queue of the partition is full: too many transactions wait for "
+                        "locked keys; retry later"
+                    ),
+                )
         is_first = self._is_first(entry, log_time)
         if is_first and request.activate and not entry.rank:
             self._last_position += 1
@@ -223,7 +239,13 @@ class LockQueue:
             return True
         if self._meets_abandoned_lock(entry.footprint, log_time):
             self._remove(entry)
-            raise Refusal(ErrorCode.CONFLICT, "a stalled transaction has locked the keys")
+            raise Rejection(
+                ErrorCode.CONFLICT,
+                (
+                    "a stalled transaction has locked the keys; retry after its commit timeout has "
+                    "released them"
+                ),
+            )
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
@@ -237,7 +259,7 @@ class LockQueue:
         )
 
     def _is_unlocked(self, entry: QueueEntry, log_time: int) -> bool:
-        """Return whether all earlier waiters are done, and the keys of ``entry`` are not locked."""
+        """Return whether `entry`'s keys are unlocked and no earlier request waits for them."""
         if any(
             entry.footprint.conflicts_with(other.footprint)
             for other in self._ahead(entry.footprint, entry, log_time)
@@ -287,7 +309,7 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the reservation or the waiter that a command belongs to."""
+        """Return the queue entry of the transaction or request that sent a command, if any."""
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
@@ -300,7 +322,7 @@ class LockQueue:
     def _ahead(
         self, footprint: Footprint, own: QueueEntry | None, log_time: int
     ) -> Iterable[QueueEntry]:
-        """Yield the waiters and active reservations before ``own`` that may share a key with it."""
+        """Yield the queue entries with priority over `own` that may use a key in `footprint`."""
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
         if footprint.is_backup:
@@ -312,7 +334,7 @@ class LockQueue:
                 yield entry
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
-        """Yield at least the unreleased entries that share a key with ``footprint``."""
+        """Yield the active queue entries that might use a key in `footprint`."""
         if footprint.reads.ranges or footprint.writes.ranges:
             yield from (entry for entry in self._entries.values() if not entry.is_released)
             return
@@ -366,7 +388,7 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether new locks should yield to this command after it has met a lock."""
+    """Return whether a command that was blocked by a lock gets priority over new locks."""
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL
     # Writing transactions could wait for each other across groups. They reserve instead.

@@ -9,7 +9,7 @@ are impossible.
 from collections.abc import Iterator
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 
 NOW = 1 << 64
 """A time later than any log time. A read at this time conflicts with all exclusive locks."""
@@ -40,7 +40,7 @@ class LockTable:
 
     def __init__(self) -> None:
         self.held: dict[bytes, TransactionPart] = {}
-        """The locked part of each transaction. Empty if there are no locks."""
+        """The keys and ranges that each transaction has locked. Empty if there are no locks."""
         self._since: dict[bytes, int] = {}
         """The log time at which each transaction prepared, oldest first."""
         self._writers: dict[bytes, bytes] = {}
@@ -51,7 +51,7 @@ class LockTable:
     # --- Acquire and release ---
 
     def add(self, number: bytes, part: TransactionPart, since: int = 0) -> None:
-        """Lock `part` for a transaction that prepared at log time `since`.
+        """Lock the keys in `part` for the transaction `number`, which prepared at log time `since`.
 
         The caller has checked that there are no conflicting locks.
         """
@@ -141,36 +141,38 @@ class LockTable:
     # --- Checks ---
 
     def check_read(self, key: bytes, asked_at: int = NOW) -> None:
-        """Raise LOCKED unless ``may_read`` is true."""
+        """Raise a LOCKED error if a transaction's write lock blocks reading `key`."""
         if not self.may_read(key, asked_at):
             raise locked()
 
     def check_write(self, key: bytes) -> None:
-        """Raise LOCKED unless ``may_write`` is true."""
+        """Raise a LOCKED error if a transaction has locked `key`."""
         if not self.may_write(key):
             raise locked()
 
     def check_read_range(self, start: bytes, range_end: bytes) -> None:
-        """Raise LOCKED unless ``may_read_range`` is true."""
+        """Raise a LOCKED error if a transaction has write-locked a key in the range."""
         if not self.may_read_range(start, range_end):
             raise locked()
 
     def check_write_range(self, start: bytes, range_end: bytes) -> None:
-        """Raise LOCKED unless ``may_write_range`` is true."""
+        """Raise a LOCKED error if a transaction has locked any key in the range."""
         if not self.may_write_range(start, range_end):
             raise locked()
 
 
-def locked() -> Refusal:
-    """Return the Refusal for a request that conflicts with a lock."""
-    return Refusal(ErrorCode.LOCKED, "a transaction that is about to end has a lock; try again")
+def locked() -> Rejection:
+    """Return the Rejection for a request that conflicts with a lock."""
+    return Rejection(ErrorCode.LOCKED, "a transaction that is about to end has a lock; try again")
 
 
-def yielded() -> Refusal:
+def yielded() -> Rejection:
     """Return the rejection of a command that must yield to an earlier request."""
-    refusal = Refusal(ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again")
-    refusal.error.has_yielded = True
-    return refusal
+    rejection = Rejection(
+        ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again"
+    )
+    rejection.error.has_yielded = True
+    return rejection
 
 
 def key_of(operation: Operation) -> bytes:
@@ -180,7 +182,9 @@ def key_of(operation: Operation) -> bytes:
 
 
 def is_in_range(key: bytes, start: bytes, range_end: bytes) -> bool:
-    """Return whether `key` is in the range, given as in commands.
+    """Return whether `key` is in [`start`, `range_end`).
+
+    An empty `range_end` means only `start`, and a zero byte means no upper bound.
 
     >>> [is_in_range(b"b", b"a", end) for end in (b"c", b"", b"\\x00")]
     [True, False, True]

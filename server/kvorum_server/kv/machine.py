@@ -47,7 +47,7 @@ from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
 from kvorum_server.kv.put_answers import PutAnswers
 from kvorum_server.kv.queries import Queries
-from kvorum_server.kv.refusal import Refusal, refused
+from kvorum_server.kv.rejection import Rejection, encoded_error
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
@@ -64,12 +64,14 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
 
-NO_COMMAND = refused(ErrorCode.MALFORMED, "the submission has no command that a partition knows")
+NO_COMMAND = encoded_error(
+    ErrorCode.MALFORMED, "the submission has no command that a partition knows"
+)
 NO_LIMITS = UserLimits()
 
 
 class KvMachine:
-    """The StateMachine of a partition, stored in the rows of one space.
+    """The replicated state machine of a key-value partition.
 
     ``tokens`` is the token range of the partition's keys, or None for all keys.
     """
@@ -89,7 +91,7 @@ class KvMachine:
         "_operations",
         "_overlay",
         "_queries",
-        "_refused_range",
+        "_range_was_rejected",
         "_request_ids",
         "_retention",
         "_session_handlers",
@@ -114,7 +116,7 @@ class KvMachine:
         tokens: TokenRange | None = None,
         cache: RowCache | None = None,
     ) -> None:
-        """Rebuild the in-memory state from the rows of `space`. No rows means an empty group.
+        """Load the state from the rows with the key prefix `space`. No rows means an empty group.
 
         `cache` is shared with the other partitions of the node. Raises NewerFormat or DamagedRows
         if the rows cannot be read.
@@ -155,7 +157,7 @@ class KvMachine:
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._answers = PutAnswers()
         self._limits = NO_LIMITS
-        self._refused_range = False
+        self._range_was_rejected = False
         self.hash_due = False
         self.effort = 0
         self._handlers = self._make_handlers()
@@ -200,7 +202,7 @@ class KvMachine:
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the positions of the commands that would overtake an entry of the lock queue."""
+        """Return the indexes of the `submissions` that must wait for an earlier blocked request."""
         queue = self._transactions.queue
         if not queue:
             return []
@@ -274,7 +276,9 @@ class KvMachine:
                     result = EXPIRED
                 else:
                     sequence = submission.sequence
-                    stored = sessions.judge(session, sequence, submission.acknowledged_below)
+                    stored = sessions.check_sequence(
+                        session, sequence, submission.acknowledged_below
+                    )
                     if stored is not None:
                         result = stored
                     else:
@@ -286,8 +290,8 @@ class KvMachine:
         sessions.finish_entry()
         leases.user = sessions.user = 0
         self._request_ids.finish_entry()
-        if self._refused_range:
-            self._refused_range = False
+        if self._range_was_rejected:
+            self._range_was_rejected = False
             return [
                 self._with_range_limit(Result.FromString(one)).SerializeToString()
                 for one in results
@@ -305,7 +309,7 @@ class KvMachine:
         return result
 
     def _execute(self, arm: str | None, submission: Submission) -> bytes:
-        """Run one command. A Refusal becomes its result; any other exception stops the node."""
+        """Run one command. A Rejection becomes its result; any other exception stops the node."""
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
             return NO_COMMAND
@@ -318,10 +322,10 @@ class KvMachine:
             if must_yield and arm in PLAIN_WRITES:
                 raise yielded()
             result = handler(getattr(submission, arm))
-        except Refusal as refusal:
-            self._refused_range |= refusal.error.code == ErrorCode.RANGE_TOO_LARGE
-            is_locked = refusal.error.code == ErrorCode.LOCKED
-            result = refusal.result().SerializeToString()
+        except Rejection as rejection:
+            self._range_was_rejected |= rejection.error.code == ErrorCode.RANGE_TOO_LARGE
+            is_locked = rejection.error.code == ErrorCode.LOCKED
+            result = rejection.result().SerializeToString()
         if is_locked or transactions.queue.has_waiters:
             transactions.queue.record_result(
                 submission, result, transactions.stamp, transactions.level
@@ -379,7 +383,7 @@ class KvMachine:
         return result.SerializeToString()
 
     def _compact(self, compact: Compact) -> bytes:
-        """Raise the compacted revision. Rows are deleted later in slices; see ``compaction``."""
+        """Raise the compacted revision. ``compaction.Cleaner`` deletes the old rows later."""
         versions, revision = self._versions, compact.revision
         if revision <= versions.compacted_revision:
             raise compacted(versions, revision)
@@ -402,7 +406,7 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Set ``hash_due`` for the caller. The state does not change."""
+        """Request a hash of the state for a consistency check, by setting ``hash_due``."""
         self.hash_due = command.format == HASH_FORMAT
         result = Result()
         result.done.SetInParent()
@@ -427,19 +431,22 @@ class KvMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run `query` on the applied state. Return a RunningScan if it needs several slices."""
+        """Run `query` on the applied state. Return a RunningScan if it needs several steps."""
         log_time = max(log_time, self._stamp)
         try:
             if query.HasField("reserve"):
                 return self._reserve(query.reserve, log_time, last_index)
             return self._queries.answer(query, log_time)
-        except Refusal as refusal:
-            return self._with_range_limit(refusal.result())
+        except Rejection as rejection:
+            return self._with_range_limit(rejection.result())
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Raise LOCKED until the reservation is granted, so that it waits like a blocked read."""
+        """Reserve keys for a transaction. Raise LOCKED until the reservation is granted."""
         if len(request.ticket) != TICKET_BYTES:
-            raise Refusal(ErrorCode.INVALID_REQUEST, f"a ticket must have {TICKET_BYTES} bytes")
+            raise Rejection(
+                ErrorCode.INVALID_REQUEST,
+                f"a reservation ticket must have {TICKET_BYTES} bytes, not {len(request.ticket)}",
+            )
         if not self._transactions.queue.reserve(request, log_time, self._index, last_index):
             raise locked()
         result = Result()
@@ -449,7 +456,7 @@ class KvMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the compaction, lease expiry and deletion of transaction records that are due."""
+        """Return the due commands for compaction, lease expiry and transaction record cleanup."""
         versions, due = self._versions, []
         revision = self._retention.due(log_time, versions.revision, versions.compacted_revision)
         if revision is not None:
@@ -484,15 +491,15 @@ class KvMachine:
         ]
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
+        self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
         """Return the requests needed to complete unfinished transactions."""
-        if self._transactions.are_over:
+        if self._transactions.are_finished:
             return ()
-        return self._transactions.deferred_requests(log_time, under_way, level)
+        return self._transactions.deferred_requests(log_time, in_flight, level)
 
     def collect_garbage(self) -> bool:
-        """Delete one slice of compacted rows. Return False if none are left."""
+        """Delete one batch of compacted rows. Return False if none are left."""
         return self._cleaner.advance(
             self._versions.compacted_revision, self._config.compaction_slice_rows
         )

@@ -39,14 +39,14 @@ NOT_CACHED = b""
 """Sentinel for a cache miss. A real row is never empty."""
 
 FIRST_KEY = b"\x01"
-"""The first user key. Keys that sort before it belong to recipes."""
+"""The first user key. Lower keys are reserved for the client library's locks and queues."""
 
 FIRST_REVISION = 1
 """The revision of an empty group."""
 
 
 class Versions:
-    """The write side of a group's map, on top of the turn's overlay.
+    """Writes keys to a group's multi-version map and assigns their revisions.
 
     >>> from kvorum_server.config import Config
     >>> from kvorum_server.storage.memory import MemoryEngine
@@ -111,7 +111,7 @@ class Versions:
         self.added = 0
         """The net number of user keys added since this object was created."""
         self.recent: list[list[bytes]] | None = None
-        """The events of recently finished entries, for ``changes``. None if there are no watches.
+        """The events of the latest log entries, buffered for watches. None if there are no watches.
         """
         self.replaced: dict[tuple[bytes, int], bytes] = {}
         """Recently superseded versions, by escaped key and superseding revision."""
@@ -219,13 +219,15 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """Return a version from the entry being applied, whose event is not yet stored."""
+        """Return the version of `key` that the log entry being applied wrote at `revision`."""
         parts = self._chunks[chunk]
         for place in range(1, len(parts), 3):
             version = parts[place + 1]
             if parts[place] == key and mod_revision(version) == revision:
                 return version
-        raise DamagedRows(self.space, f"revision {revision} is in no event row and not pending")
+        raise DamagedRows(
+            self.space, f"the history refers to revision {revision}, but its event is missing"
+        )
 
     # --- Writing ---
 

@@ -1,7 +1,7 @@
 """Single operations on the map, run either alone or inside a txn.
 
-Each operation fills in a Result, or raises Refusal before it has changed anything. The revision in
-a result is the group's revision after the command; all writes of a txn share one revision.
+Each operation fills in a Result, or raises Rejection before it has changed anything. The revision
+in a result is the group's revision after the command; all writes of a txn share one revision.
 """
 
 import re
@@ -24,7 +24,7 @@ from kvorum_server.kv.history import History, RowSource
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.scan import Budget, Page, range_rows
 from kvorum_server.storage.rows import escape
 
@@ -64,7 +64,7 @@ class Operations:
             self._locks.check_write(key)
         present = versions.get(key)
         if present is None and (put.ignore_value or put.ignore_lease):
-            raise Refusal(ErrorCode.KEY_NOT_FOUND, "there is no value or lease to keep")
+            raise Rejection(ErrorCode.KEY_NOT_FOUND, "there is no value or lease to keep")
         if lease:
             self._leases.check_key(lease, 0 if present is None else lease_of(present))
         if present is not None:
@@ -88,9 +88,9 @@ class Operations:
         return key
 
     def check_written(self, key: bytes) -> None:
-        """Reject a second write of `key` in one revision that admission could not detect."""
+        """Reject a txn that has already written `key`, which validation could not foresee."""
         if self._versions.has_written(key):
-            raise Refusal(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
+            raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
 
     def delete(self, delete: Delete, result: Result, budget: Budget) -> None:
         """Delete a key. Deleting an absent key succeeds and creates no revision."""
@@ -120,7 +120,7 @@ class Operations:
                 break
             to_delete.append((key, version))
         if next_key and delete.atomic:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.RANGE_TOO_LARGE, "the range is too large to be deleted in one step"
             )
         for key, version in to_delete:
@@ -151,7 +151,7 @@ class Operations:
         minimum = increment.minimum if increment.HasField("minimum") else INTEGER_MIN
         maximum = increment.maximum if increment.HasField("maximum") else INTEGER_MAX
         if not minimum <= number <= maximum:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.OUT_OF_BOUNDS, f"{number} is not in the range {minimum} to {maximum}"
             )
         return number, lease
@@ -164,7 +164,7 @@ class Operations:
         result.lease_grant.ttl_ms = grant.ttl_ms
 
     def lease_keep_alive(self, renewal: LeaseKeepAlive, result: Result, _: Budget) -> None:
-        """Renew leases. A missing or ending lease gets a TTL of 0 instead of an error."""
+        """Renew leases. A lease that is missing or being deleted gets a TTL of 0, not an error."""
         answer = result.lease_keep_alive
         answer.SetInParent()
         answer.ttl_ms.extend(map(self._leases.renew, renewal.leases))
@@ -175,9 +175,9 @@ class Operations:
         """Revoke a lease. With `whole`, delete all its keys now or raise RANGE_TOO_LARGE."""
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
-            raise Refusal(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
+            raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
         if whole and lease.keys > budget.keys_left:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.RANGE_TOO_LARGE, "the lease has too many keys to end in a transaction"
             )
         answer = result.lease_revoke
@@ -186,7 +186,7 @@ class Operations:
         answer.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
-        """Expire the listed leases whose deadline has passed at this entry's stamp.
+        """Delete the listed leases, with their keys, if their deadline has passed.
 
         A lease may have been renewed since the leader proposed this. A lease whose keys exceed the
         remaining budget waits for the next command, so that its keys are deleted together.
@@ -233,7 +233,7 @@ class Operations:
         versions = self._versions
         if query.revision:
             if query.range_end:
-                raise Refusal(
+                raise Rejection(
                     ErrorCode.INVALID_REQUEST,
                     "a transaction reads the past key by key; read the range with a query",
                 )
@@ -255,21 +255,21 @@ class Operations:
 
 
 def check_revision(versions: Versions, revision: int) -> None:
-    """Raise Refusal if `revision` is negative, in the future or compacted."""
+    """Raise Rejection if `revision` is negative, in the future or compacted."""
     if revision < 0:
-        raise Refusal(ErrorCode.INVALID_REQUEST, f"{revision} is no revision; 0 means now")
+        raise Rejection(ErrorCode.INVALID_REQUEST, f"{revision} is no revision; 0 means now")
     if revision > versions.revision:
-        raise Refusal(
+        raise Rejection(
             ErrorCode.FUTURE_REVISION, f"revision {revision} is ahead of {versions.revision}"
         )
     if revision < versions.compacted_revision:
         raise compacted(versions, revision)
 
 
-def compacted(versions: Versions, revision: int) -> Refusal:
-    """Return the Refusal for a compacted `revision`, with the oldest available revision."""
+def compacted(versions: Versions, revision: int) -> Rejection:
+    """Return the Rejection for a compacted `revision`, with the oldest available revision."""
     oldest = max(versions.compacted_revision, FIRST_REVISION)
-    return Refusal(
+    return Rejection(
         ErrorCode.COMPACTED,
         f"revision {revision} was compacted; the oldest is {oldest}",
         oldest_revision=oldest,
@@ -277,9 +277,9 @@ def compacted(versions: Versions, revision: int) -> Refusal:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Charge `budget` for a previous item, which cannot be paginated."""
+    """Count a returned previous value against the response size limit, or raise Rejection."""
     if not budget.take(len(version)):
-        raise Refusal(ErrorCode.LIMIT_EXCEEDED, "the answers of the transaction are too large")
+        raise Rejection(ErrorCode.LIMIT_EXCEEDED, "the answers of the transaction are too large")
 
 
 def _integer(value: bytes) -> int:
@@ -292,4 +292,4 @@ def _integer(value: bytes) -> int:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
-    raise Refusal(ErrorCode.NOT_AN_INTEGER, "the value is not a signed 64-bit decimal integer")
+    raise Rejection(ErrorCode.NOT_AN_INTEGER, "the value is not a signed 64-bit decimal integer")

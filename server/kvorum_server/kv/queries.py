@@ -1,8 +1,8 @@
 """The read-only queries of a partition, one method per query.
 
-Queries read the applied state after the turn's rows are written. Single keys and pages of leases
-are returned immediately. A range becomes a ``RangeScan``, which continues in slices if it is too
-large for one turn.
+Queries read the applied state after its rows are written to the engine. Single keys and pages of
+leases are returned immediately. A range becomes a ``RangeScan``, which reads a large range in
+several steps so that it does not block the event loop.
 
 ``history`` and ``scan`` implement past revisions and pagination. Authorization and read consistency
 are handled earlier, in ``replica/reads.py``.
@@ -30,7 +30,7 @@ from kvorum_server.kv.lease import LeaseState, LeaseTable
 from kvorum_server.kv.locks import NOW, TO_THE_END, locked
 from kvorum_server.kv.mvcc import FIRST_KEY, Versions, fill_item
 from kvorum_server.kv.operations import check_revision
-from kvorum_server.kv.refusal import Refusal, check_token
+from kvorum_server.kv.rejection import Rejection, check_token
 from kvorum_server.kv.scan import Budget, Page, RangeScan, range_rows
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
@@ -71,12 +71,12 @@ class Queries:
         self._config = config
         self._tokens = tokens
         self._keys: int | None = None
-        """The number of user keys at the time when ``added`` was 0; None until the first count."""
+        """The cached key count, minus ``Versions.added``. None until all keys are first counted."""
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """Run `query` at `log_time` (ms). Return a RunningScan if it needs several slices.
+        """Run `query` at `log_time` (ms). Return a RunningScan if it is too large for one step.
 
-        Raises Refusal if the query is rejected.
+        Raises Rejection if the query is rejected.
         """
         arm = query.WhichOneof("query")
         if query.consistency == Query.STALE:
@@ -100,7 +100,10 @@ class Queries:
                 self._transactions.describe(result.transactions, log_time)
                 return result
             case _:
-                raise Refusal(ErrorCode.MALFORMED, "a partition does not know this query")
+                raise Rejection(
+                    ErrorCode.MALFORMED,
+                    "the query is empty, or is not one that a partition supports",
+                )
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
         """Raise LOCKED if the keys are locked by a transaction that may already be committed.
@@ -116,12 +119,12 @@ class Queries:
                 self._locks.check_read(query.get.key, query.asked_at or NOW)
             elif arm == "range" and not query.range.revision:
                 self._check_range(query, log_time)
-        except Refusal as refusal:
-            refusal.error.log_time = log_time
+        except Rejection as rejection:
+            rejection.error.log_time = log_time
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Like ``_check_locks``, for a stale read that accepts the state as of ``asked_at``.
+        """Raise LOCKED if a stale read's keys were already locked at its time, ``asked_at``.
 
         Transactions that prepared later are ignored, because they were not committed at that time.
         """
@@ -157,7 +160,7 @@ class Queries:
     def _get(self, get: Get) -> Result:
         key = get.key
         if not key:
-            raise Refusal(ErrorCode.INVALID_REQUEST, "the key is empty")
+            raise Rejection(ErrorCode.INVALID_REQUEST, "the key is empty")
         if self._tokens is not None:
             check_token(key, self._tokens)
         if get.revision:
@@ -175,7 +178,7 @@ class Queries:
     def _range(self, query: Range) -> Result | RunningScan:
         versions = self._versions
         if not query.key and not query.range_end:
-            raise Refusal(ErrorCode.INVALID_REQUEST, "the key is empty")
+            raise Rejection(ErrorCode.INVALID_REQUEST, "the key is empty")
         if self._tokens is not None and not query.range_end:
             check_token(query.key, self._tokens)
         if query.revision:

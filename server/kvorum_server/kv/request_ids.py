@@ -11,7 +11,7 @@ bounded number of older rows. Only the total size is kept in memory.
 
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, Submission
 from kvorum_server.config import Config
-from kvorum_server.kv.refusal import Refusal, refused
+from kvorum_server.kv.rejection import Rejection, encoded_error
 from kvorum_server.kv.rows import REQUEST_BYTES, REQUEST_PERIOD, encoded_owner
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
@@ -28,11 +28,11 @@ COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 EXPIRY_ROWS = 1024
 """Maximum expired rows that one entry deletes. An entry cannot add more than this."""
 
-REUSED = refused(
+REUSED = encoded_error(
     ErrorCode.REQUEST_ID_REUSED,
     "another command came under this request id before; nothing was applied; choose a new id",
 )
-FULL = refused(
+FULL = encoded_error(
     ErrorCode.REQUEST_IDS_FULL,
     "the group remembers as many requests as request_ids_bytes_max allows; nothing was applied; "
     "try again later, or without a request id",
@@ -40,21 +40,27 @@ FULL = refused(
 
 
 def check_request(submission: Submission, arm: str | None) -> None:
-    """Raise Refusal if the submission's request id is invalid or not allowed for its command."""
+    """Raise Rejection if the submission's request id is invalid or not allowed for its command."""
     request = submission.request
     if submission.session:
-        raise Refusal(
+        raise Rejection(
             ErrorCode.INVALID_REQUEST, "a command cannot have both a session and a request id"
         )
     if arm not in COMMANDS:
-        raise Refusal(ErrorCode.INVALID_REQUEST, f"{arm} does not accept a request id")
+        raise Rejection(
+            ErrorCode.INVALID_REQUEST,
+            (
+                f"{arm} does not accept a request id; only put, delete, delete_range, increment "
+                "and txn do"
+            ),
+        )
     if not 1 <= len(request.id) <= ID_BYTES_MAX:
-        raise Refusal(
+        raise Rejection(
             ErrorCode.LIMIT_EXCEEDED,
-            f"a request id has 1 to {ID_BYTES_MAX} bytes, not {len(request.id)}",
+            f"a request id must have 1 to {ID_BYTES_MAX} bytes, not {len(request.id)}",
         )
     if len(request.digest) != DIGEST_BYTES:
-        raise Refusal(
+        raise Rejection(
             ErrorCode.MALFORMED, f"the digest of a request must have {DIGEST_BYTES} bytes"
         )
 
@@ -69,9 +75,7 @@ def _name(request: RequestId, user: int) -> bytes:
 
 
 def _stem(request: RequestId) -> bytes:
-    """Return the prefix shared by all users' names for this id. Its last byte is the
-    id's length.
-    """
+    """Return the row key prefix under which all users' results for this request id are stored."""
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
@@ -100,7 +104,7 @@ class RequestIds:
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
         self._first = self._row_key(0, b"")
-        """No row sorts before this key. It saves the engine from skipping deleted rows again."""
+        """A lower bound for the keys of stored requests, so that scans skip deleted rows."""
         self._period = 0
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]
@@ -124,7 +128,9 @@ class RequestIds:
         self._first = before
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
-        """Return the stored result or an error, or None if the caller should apply and ``keep``.
+        """Return the response for a repeated or rejected request id, or None for a new one.
+
+        After None, the caller applies the command and passes its result to ``keep``.
 
         Each user has its own ids, and also sees those stored while auth was disabled.
         """
@@ -158,7 +164,7 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Store the total size if it changed."""
+        """Store the total size of the retained request ids, if the log entry changed it."""
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))
             self._written = self._bytes

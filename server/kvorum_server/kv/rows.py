@@ -38,53 +38,59 @@ CHUNK_BYTES = 64 * 1024
 """Maximum size of an event row. A larger event gets its own row."""
 
 VERSION = struct.Struct(">qqqqHI")
-"""create revision, mod revision, version, lease, chunk, offset; then the value."""
+"""The header of a stored value: create and mod revision, version, lease, event chunk and offset."""
 
 EVENT = struct.Struct(">qII")
-"""Revision of the superseded version (0 = none), length of the key, length of the version."""
+"""The header of an event: replaced revision (0 = none), key length and version length."""
 
 EVENT_ROW = struct.Struct(">Q")
-"""Stamp of the entry, milliseconds of log time."""
+"""The header of an event row: the log time of its entry, in milliseconds."""
 
 EVENT_KEY = struct.Struct(">qH")
-"""Last revision of the entry, chunk."""
+"""The key of an event row: the last revision that its log entry wrote, and the chunk number."""
 
 REVISION = struct.Struct(">q")
 
 POINTER = struct.Struct(">BqHI")
-"""HistoryKind.POINTER, superseding revision, chunk, offset."""
+"""A history row that points to an event: kind, superseding revision, event chunk and offset."""
 
 SESSION_KEY = struct.Struct(">QQ")
-"""Session, entry index."""
+"""The key of a session row: the session id and the index of the log entry that wrote it."""
 
 SESSION_ROW = struct.Struct(">QQI")
-"""Stamp, acknowledged_below, number of results."""
+"""The header of a session row: log time, lowest unacknowledged sequence, number of results."""
 
 SESSION_RESULT = struct.Struct(">QI")
-"""Sequence, length of the encoded result that follows."""
+"""The header of a result in a session row: its sequence number and length."""
 
 LEASE_ID = struct.Struct(">Q")
 """The id of a lease, in the keys of both its tables."""
 
 LEASE_ROW = struct.Struct(">qq??")
-"""ttl (ms), deadline (ms of log time), whether it is ending, whether it is private."""
+"""A lease row: TTL and deadline (ms), whether it is being deleted, whether it serves one key."""
 
 OWNER = struct.Struct(">Q")
-"""The number of a user, at the end of a row."""
+"""The optional suffix of a session or lease row: the number of the user that owns it."""
 
 PREPARED_ROW = struct.Struct(">Q")
-"""Stamp of the locking entry. The Prepare follows, with its increments resolved to puts."""
+"""The header of a prepared transaction's row: the log time at which it took its locks.
+
+The Prepare message follows, with its increments resolved to puts.
+"""
 
 DECIDED_KEY = struct.Struct(">Q16s")
-"""not_after (ms of log time) and transaction number, so that the oldest sorts first."""
+"""The key of a transaction outcome: deadline (log time, ms) and id, so the oldest sorts first."""
 
 DECIDED_ROW = struct.Struct(">BQI")
-"""Outcome, stamp of the decision, primary; then a PARTICIPANT for each that has not finished."""
+"""The header of a transaction outcome: outcome, log time of the decision, deciding group.
+
+A PARTICIPANT follows for each group that has not finished.
+"""
 
 PARTICIPANT = struct.Struct(">I")
 
 REQUEST_PERIOD = struct.Struct(">Q")
-"""Log time of the request, in units of ``request_id_retention_ms``; then the id."""
+"""The key prefix of a stored request id: log time divided by ``request_id_retention_ms``."""
 
 REQUEST_BYTES = struct.Struct(">Q")
 """The total size of the stored requests."""

@@ -1,8 +1,9 @@
-"""Range reads, in slices.
+"""Range reads, in bounded steps.
 
 A page has at most ``limit`` items and a bounded size, and includes the key at which to continue. A
-count or a read at a past revision may still visit many rows, so the work is split into slices. Each
-turn, ``advance`` reads ``scan_slice_rows`` rows from a fixed view. Most pages need only one slice.
+count or a read at a past revision may still visit many rows, so the work is split into steps. Each
+call of ``advance`` reads ``scan_slice_rows`` rows from an engine snapshot. Most pages need only one
+step.
 
 A reverse scan reports the next *lower* key. Continue with a range that ends just above that key.
 """
@@ -47,9 +48,7 @@ class Budget:
         self._spent = False
 
     def take(self, size: int) -> bool:
-        """Charge one item of `size` bytes. Return False if it does not fit; the first
-        always fits.
-        """
+        """Count one item of `size` bytes, and return whether it fits. The first always does."""
         if self._spent and (self.items_left == 0 or size > self.bytes_left):
             return False
         self._spent = True
@@ -116,7 +115,7 @@ class RangeScan:
         self._slice_rows = slice_rows
 
     def advance(self) -> Result | None:
-        """Read the next slice. Return the result after the last slice, else None."""
+        """Read the next batch of rows. Return the result if the scan is complete, else None."""
         rows_left = self._slice_rows
         for found in self._rows:
             if found is not None and not self._page.take(*found):

@@ -14,7 +14,7 @@ from kvorum_proto.command_pb2 import ErrorCode, UserLimits
 from kvorum_server.auth.user_limits import exceeded_limit
 from kvorum_server.config import Config
 from kvorum_server.kv.owners import Owners
-from kvorum_server.kv.refusal import refused
+from kvorum_server.kv.rejection import encoded_error
 from kvorum_server.kv.rows import (
     SESSION_KEY,
     SESSION_RESULT,
@@ -26,37 +26,40 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table, table_end, table_prefix
 
 POSITION_BITS = 10
-"""A session id is the index of the opening entry, followed by the command's position in it."""
+"""The low bits of a session id, which hold the opening command's position in its log entry.
+
+The high bits are the index of that entry.
+"""
 
 POSITIONS_MAX = 1 << POSITION_BITS
 
 EXPIRY_ROWS = 1024
-"""An entry stops deleting expired sessions after this many rows."""
+"""The maximum number of expired session rows that applying one log entry deletes."""
 
-EXPIRED = refused(
+EXPIRED = encoded_error(
     ErrorCode.SESSION_EXPIRED,
     "the session is unknown or expired; nothing was applied; open another",
 )
-STALE = refused(
+STALE = encoded_error(
     ErrorCode.STALE_SEQUENCE,
     "the client has acknowledged this sequence; a late copy is not applied",
 )
-BEYOND_WINDOW = refused(
+BEYOND_WINDOW = encoded_error(
     ErrorCode.WINDOW_EXCEEDED,
     "too far beyond the acknowledged sequences; acknowledge answers first",
 )
-TOO_MANY_BYTES = refused(
+TOO_MANY_BYTES = encoded_error(
     ErrorCode.LIMIT_EXCEEDED, "the session stores too many bytes; acknowledge answers first"
 )
-TOO_MANY_SESSIONS = refused(
+TOO_MANY_SESSIONS = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "the group has sessions_max sessions; try again when some have expired",
 )
-TOO_MANY_USER_SESSIONS = refused(
+TOO_MANY_USER_SESSIONS = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
     "this user has user_sessions_max sessions in the group; close clients that are not in use",
 )
-NO_POSITION = refused(
+NO_POSITION = encoded_error(
     ErrorCode.LIMIT_EXCEEDED, "too many commands in one entry to open a session; try again"
 )
 
@@ -86,7 +89,8 @@ class Session:
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0
         self.rows: deque[tuple[int, int]] = deque()
-        """(entry index, largest sequence in the row or 0), oldest first."""
+        """The session's stored rows as (entry index, largest sequence number or 0), oldest first.
+        """
         self.fresh: list[int] = []
         """The sequences that got a result in the entry being applied."""
 
@@ -117,8 +121,9 @@ class Session:
 class SessionTable:
     """All sessions of a group.
 
-    For each entry, call ``begin_entry``, then ``judge`` and ``keep``, then ``finish_entry``. A
-    session belongs to a group, not to a stream, so the client may connect through any node.
+    For each entry, call ``begin_entry``, then ``check_sequence`` and ``keep``, then
+    ``finish_entry``. A session belongs to a group, not to a stream, so the client may connect
+    through any node.
     """
 
     __slots__ = (
@@ -194,8 +199,13 @@ class SessionTable:
             self.owners.move(identity, 0, self.user)
         return session
 
-    def judge(self, session: Session, sequence: int, acknowledged_below: int) -> bytes | None:
-        """Return the stored result or an error, or None if the caller should apply and ``keep``."""
+    def check_sequence(
+        self, session: Session, sequence: int, acknowledged_below: int
+    ) -> bytes | None:
+        """Return the response for a duplicate or rejected command, or None for a new command.
+
+        After None, the caller applies the command and passes its result to ``Session.keep``.
+        """
         if acknowledged_below > session.acknowledged_below:
             session.acknowledge(acknowledged_below)
         stored = session.results.get(sequence)
@@ -319,9 +329,7 @@ class SessionTable:
         return OrderedDict((session.identity, session) for session in ordered)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory, including the order of sessions, differs from
-        the rows.
-        """
+        """Raise AssertionError if the sessions in memory, or their order, differ from the rows."""
         assert not self._touched, "an entry is in progress"
         loaded = self._load()
         assert list(loaded) == list(self._sessions), "sessions must be ordered by last use"

@@ -27,7 +27,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_proto.wire.transaction_ids import ticket_of
 from kvorum_server.config import Config
 from kvorum_server.kv.lock_queue import LockQueue
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import PARTICIPANT
 from kvorum_server.state_machine import DeferredRequest
 from kvorum_server.storage.overlay import Overlay
@@ -50,7 +50,7 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the Drop command once all participants have ruled out a commit, else None."""
+        """Return the command that aborts the transaction, once no participant reports a commit."""
         if self.pending:
             return None
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
@@ -83,7 +83,7 @@ class Phases:
         """Record that a transaction has prepared."""
         groups = set(prepare.participants)
         if self._group not in groups or len(groups) != len(prepare.participants):
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.INVALID_REQUEST,
                 f"group {self._group} must be named as participant, and each group once",
             )
@@ -103,14 +103,14 @@ class Phases:
         return tuple(g for g in self._phases[number].participants if g != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
-        """Return whether this group has pre-committed, and so can no longer drop on its own.
+        """Return whether this group has pre-committed, after which it cannot abort on its own.
 
-        Dropping is safe before that, because the transaction cannot commit without this group.
+        Aborting is safe before that, because the transaction cannot commit without this group.
         """
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
-        """Record that all participants have prepared."""
+        """Record that this group has pre-committed, which means that all groups have prepared."""
         if not self.has_pre_committed(number):
             phase = self._copy(number)
             phase.confirmed.append(self._group)
@@ -127,29 +127,29 @@ class Phases:
         return set(phase.confirmed) == set(phase.participants)
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int, queue: LockQueue
+        self, log_time: int, in_flight: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
         """Yield the requests that complete transactions whose client has stopped responding."""
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
             if not phase.confirmed:
-                if number not in under_way and not queue.is_reserved(ticket_of(number), log_time):
+                if number not in in_flight and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))
                     yield DeferredRequest(number, self._group, drop, _ignore_response)
                 continue
             in_doubt = self._in_doubt.get(number)
             for group in phase.participants:
                 name = number + PARTICIPANT.pack(group)
-                if name in under_way:
+                if name in in_flight:
                     continue
                 if in_doubt is not None:
                     if group in in_doubt.pending:
-                        yield self._ask_for_a_commit(name, phase, group, in_doubt)
+                        yield self._outcome_request(name, phase, group, in_doubt)
                 elif group not in phase.confirmed:
-                    yield self._ask_to_pre_commit(name, phase, group, level)
+                    yield self._pre_commit_request(name, phase, group, level)
 
-    def _ask_to_pre_commit(
+    def _pre_commit_request(
         self, name: bytes, phase: Phase, group: GroupId, level: int
     ) -> DeferredRequest:
         """Return a request for `group` to pre-commit.
@@ -173,10 +173,10 @@ class Phases:
                 return in_doubt.conclusion(phase)
             return None
 
-        question = Submission(pre_commit=PreCommit(transaction=identity))
-        return DeferredRequest(name, group, question, on_response)
+        command = Submission(pre_commit=PreCommit(transaction=identity))
+        return DeferredRequest(name, group, command, on_response)
 
-    def _ask_for_a_commit(
+    def _outcome_request(
         self, name: bytes, phase: Phase, group: GroupId, in_doubt: InDoubt
     ) -> DeferredRequest:
         def on_response(result: Result) -> Submission | None:
@@ -184,8 +184,8 @@ class Phases:
                 in_doubt.pending.discard(group)
             return in_doubt.conclusion(phase)
 
-        question = Submission(recover=Recover(transaction=phase.transaction))
-        return DeferredRequest(name, group, question, on_response)
+        command = Submission(recover=Recover(transaction=phase.transaction))
+        return DeferredRequest(name, group, command, on_response)
 
     # --- Rows ---
 

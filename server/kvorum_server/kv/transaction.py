@@ -1,4 +1,4 @@
-"""One group's part in cross-partition transactions: prepared parts and decided outcomes.
+"""One group's role in cross-partition transactions: its locks and the outcomes it decided.
 
 All groups except the *primary* ``prepare``: they validate and lock the reads and store the writes
 as *intents*. The primary then decides in one entry, which **is the commit point**, and the others
@@ -42,7 +42,7 @@ from kvorum_server.kv.lock_queue import LockQueue
 from kvorum_server.kv.locks import LockTable, yielded
 from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.operations import Operations
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import PREPARED_ROW
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.three_phase import Phases
@@ -101,7 +101,7 @@ class Transactions:
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
-        """``must_yield`` of the submission being applied."""
+        """Whether the command being applied must give way to an earlier blocked request."""
         self.stamp = 0
         """Log time of the entry being applied, milliseconds."""
         self.level = 0
@@ -126,21 +126,23 @@ class Transactions:
     # --- As a participant ---
 
     def prepare(self, prepare: Prepare, result: Result, budget: Budget) -> None:
-        """Validate and lock a part. Raises CONFLICT, LOCKED or the error of an increment.
+        """Validate and lock a transaction's keys in this group, and store its pending writes.
+
+        Raises CONFLICT, LOCKED or the error of an increment.
 
         A prepare requires a session. The session returns the stored result for a duplicate, so a
         finished transaction is never prepared again.
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
-            raise Refusal(ErrorCode.INVALID_REQUEST, "the primary decides and does not prepare")
+            raise Rejection(ErrorCode.INVALID_REQUEST, "the primary decides and does not prepare")
         if self._decisions.outcome(identity) != PENDING:
-            raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
+            raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
         if identity.number in self._prepared:
-            raise Refusal(ErrorCode.INVALID_REQUEST, "the transaction is prepared here already")
+            raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction is prepared here already")
         if self.level >= 2 and identity.primary == self._group and self.stamp > identity.not_after:
             # Three-phase commit: an outcome query may already have reported an abort.
-            raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over")
+            raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over")
         self._check_capacity()
         kept = Prepare(transaction=identity)
         kept.part.everything = prepare.part.everything
@@ -156,7 +158,7 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate `part` and return its intents.
+        """Validate the reads in `part`, and return its writes in a form that can no longer fail.
 
         Raises LOCKED if the part must yield to a waiting request or to an expired lease.
         """
@@ -168,7 +170,7 @@ class Transactions:
         return intents
 
     def finish(self, finish: Finish, result: Result, _: Budget) -> None:
-        """Apply or discard the intents, and release the locks in the same entry and revision.
+        """Apply or discard a prepared transaction's writes, and release its locks atomically.
 
         Do nothing if the transaction has already finished or never prepared here.
         """
@@ -182,7 +184,10 @@ class Transactions:
             )
 
     def _end(self, identity: TransactionId, committed: bool) -> bool:
-        """Release the locks and, if `committed`, apply the intents. Return whether it was 3PC."""
+        """Release a transaction's locks, and apply its writes if `committed`.
+
+        Return whether it used three-phase commit.
+        """
         number = identity.number
         since = self._prepared.pop(number).since
         part = self.locks.held[number]
@@ -196,16 +201,18 @@ class Transactions:
     # --- Three-phase commit ---
 
     def pre_commit(self, command: PreCommit, result: Result, _: Budget) -> None:
-        """Record that all participants have prepared. This group can no longer drop alone."""
+        """Record that all participants have prepared, so this group cannot abort on its own."""
         identity = command.transaction
         if identity.number in self._phases:
             self._phases.pre_commit(identity.number, self.stamp)
         else:
             outcome = self._decisions.outcome(identity)
             if outcome == ABORTED:
-                raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the transaction was dropped")
+                raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was dropped")
             if outcome == PENDING:
-                raise Refusal(ErrorCode.INVALID_REQUEST, "nothing is known of the transaction here")
+                raise Rejection(
+                    ErrorCode.INVALID_REQUEST, "nothing is known of the transaction here"
+                )
         result.done.SetInParent()
 
     def confirm(self, confirm: Confirm, result: Result, _: Budget) -> None:
@@ -248,7 +255,7 @@ class Transactions:
         outcome = self._decisions.outcome(identity)
         if outcome in (COMMITTED, ABORTED):
             if decide.commit and outcome == ABORTED:
-                raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
+                raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
         elif identity.number in self._phases:
             if self._phases.has_pre_committed(identity.number) == decide.commit:
                 outcome = self._conclude(identity, committed=decide.commit)
@@ -257,13 +264,15 @@ class Transactions:
             if outcome == FORGOTTEN and self.level >= 2:
                 # An earlier duplicate may have committed it. Among the codes for an unknown
                 # outcome, this is the one that no client library retries.
-                raise Refusal(
+                raise Rejection(
                     ErrorCode.STALE_SEQUENCE,
                     "the decision comes so late that an earlier copy of it may be forgotten",
                 )
             outcome = ABORTED
             if decide.commit:
-                raise Refusal(ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over")
+                raise Rejection(
+                    ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over"
+                )
         else:
             outcome = self._decide(decide, budget)
         result.decide.outcome = outcome
@@ -276,15 +285,15 @@ class Transactions:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             return ABORTED
         try:
-            if self._asks_for_too_long(identity):
+            if self._deadline_is_too_far(identity):
                 longest = self._config.transaction_ms_max
-                raise Refusal(
+                raise Rejection(
                     ErrorCode.LIMIT_EXCEEDED, f"a transaction has transaction_ms_max ({longest}) ms"
                 )
             if participants:
                 self._check_capacity()
             part = TransactionPart(writes=self._make_intents(decide.part, budget))
-        except Refusal:
+        except Rejection:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
             raise
         self.intents.write(part)
@@ -310,12 +319,12 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Return the outcome of a transaction without a record: PENDING until ``not_after``.
+        """Return the outcome of an unrecorded transaction, which is PENDING until its deadline.
 
         A transaction whose deadline exceeds ``transaction_ms_max`` is aborted at the first query.
         The abort is recorded, so that a later decision cannot commit it.
         """
-        if self._asks_for_too_long(identity):
+        if self._deadline_is_too_far(identity):
             self._decisions.record(identity, ABORTED, self.stamp, ())
             return ABORTED
         if self.stamp <= identity.not_after:
@@ -323,12 +332,15 @@ class Transactions:
         retention = self._config.transaction_outcome_retention_ms
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
-    def _asks_for_too_long(self, identity: TransactionId) -> bool:
-        """Return whether the deadline is too far ahead. It is in the primary's log time only."""
+    def _deadline_is_too_far(self, identity: TransactionId) -> bool:
+        """Return whether the transaction's deadline is over ``transaction_ms_max`` away.
+
+        Only the deciding group may call this, because the deadline is in its log time.
+        """
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Record that some participants have finished."""
+        """Record that some participants have applied the transaction's outcome."""
         self._decisions.settle(settle)
         result.done.SetInParent()
 
@@ -339,7 +351,7 @@ class Transactions:
 
     def _check_primary(self, identity: TransactionId) -> None:
         if identity.primary != self._group:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.WRONG_GROUP,
                 f"group {identity.primary} decides this transaction, not group {self._group}",
             )
@@ -347,35 +359,35 @@ class Transactions:
     def _check_capacity(self) -> None:
         limit = self._config.transactions_max
         if len(self._prepared) + len(self._decisions.unsettled) >= limit:
-            raise Refusal(
+            raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED, f"the group has transactions_max ({limit}) transactions"
             )
 
     # --- Leader maintenance ---
 
     @property
-    def are_over(self) -> bool:
-        """Whether no transaction holds locks here and all decided here have finished."""
+    def are_finished(self) -> bool:
+        """Whether this group has no prepared transaction and no outcome left to deliver."""
         return not (self._prepared or self._decisions.unsettled)
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int
+        self, log_time: int, in_flight: Container[bytes], level: int
     ) -> Iterator[DeferredRequest]:
         """Yield the requests that the leader should send to complete unfinished transactions.
 
         The client is not needed after the decision. The primary's leader notifies participants
         until all have finished, and their leaders query the primary when their locks get old.
         """
-        yield from self._decisions.deferred_requests(under_way)
+        yield from self._decisions.deferred_requests(in_flight)
         patience_ms = self._config.transaction_patience_ms
         for number, prepared in self._prepared.items():
             is_old = log_time - prepared.since >= patience_ms
-            if is_old and number not in self._phases and number not in under_way:
-                yield _ask_primary(number, prepared.identity)
-        yield from self._phases.deferred_requests(log_time, under_way, level, self.queue)
+            if is_old and number not in self._phases and number not in in_flight:
+                yield _outcome_request(number, prepared.identity)
+        yield from self._phases.deferred_requests(log_time, in_flight, level, self.queue)
 
     def forgettable(self, log_time: int) -> Forget | None:
-        """Return a Forget command if marks are past their retention, else None."""
+        """Return the command that deletes expired transaction outcomes, or None if none is due."""
         return self._decisions.forgettable(log_time)
 
     def describe(self, answer: TransactionsResult, log_time: int) -> None:
@@ -415,12 +427,12 @@ class Transactions:
         )
 
 
-def _ask_primary(name: bytes, identity: TransactionId) -> DeferredRequest:
+def _outcome_request(name: bytes, identity: TransactionId) -> DeferredRequest:
     def finish(result: Result) -> Submission | None:
         if not result.HasField("recover") or result.recover.outcome == PENDING:
             return None
         committed = result.recover.outcome == COMMITTED
         return Submission(finish=Finish(transaction=identity, committed=committed))
 
-    question = Submission(recover=Recover(transaction=identity))
-    return DeferredRequest(name, identity.primary, question, finish)
+    command = Submission(recover=Recover(transaction=identity))
+    return DeferredRequest(name, identity.primary, command, finish)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from kvorum_proto.command_pb2 import Compare, ErrorCode, Operation, Result, Txn
 from kvorum_server.kv.mvcc import Versions, value_of
 from kvorum_server.kv.operations import Operations
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import VERSION
 from kvorum_server.kv.scan import Budget
 
@@ -63,12 +63,12 @@ class TxnExecution:
         self._budget = budget
 
     def run(self, txn: Txn, result: Result) -> None:
-        """Apply the whole txn, or raise Refusal and change nothing."""
+        """Apply the whole txn, or raise Rejection and change nothing."""
         path = self._choose(txn)
         self._versions.begin_transaction()
         try:
             self._run(txn, path, result)
-        except Refusal:
+        except Rejection:
             self._versions.roll_back()
             raise
 
@@ -112,7 +112,7 @@ class TxnExecution:
                 is_truncated_get = bool(result.range.next_key) and not operation.range.range_end
                 if is_truncated_get and self._level >= COMPLETE_GETS_LEVEL:
                     # A client would mistake the empty page for an absent key.
-                    raise Refusal(
+                    raise Rejection(
                         ErrorCode.LIMIT_EXCEEDED,
                         "the results of the txn exceed scan_page_bytes_max or scan_page_keys_max; "
                         "read fewer keys in one txn",
@@ -125,10 +125,10 @@ class TxnExecution:
                 operations.lease_revoke(operation.lease_revoke, result, budget, whole=True)
                 self._has_unnamed_keys = True
             case _:
-                raise Refusal(ErrorCode.MALFORMED, "an operation of the transaction is empty")
+                raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Reject a put of `key` if this txn has already written it implicitly.
+        """Reject a put of `key` if a lease revocation or sequential put in this txn wrote it.
 
         Admission checks the keys that the txn names. The keys of a revoked lease or a sequential
         put are known only now, so every put after such an operation is checked here.
@@ -150,14 +150,14 @@ class TxnExecution:
 
     def _holds(self, compare: Compare) -> bool:
         if compare.WhichOneof("target") is None or compare.relation not in _INTEGER_RELATIONS:
-            raise Refusal(ErrorCode.MALFORMED, "a compare has no target or an unknown relation")
+            raise Rejection(ErrorCode.MALFORMED, "a compare has no target or an unknown relation")
         self._operations.check_compare(compare)
         if not compare.range_end:
             return _compare(compare, self._versions.get(compare.key))
         empty = True
         for _, version in self._versions.scan(compare.key, compare.range_end):
             if self._budget.keys_left == 0:
-                raise Refusal(ErrorCode.RANGE_TOO_LARGE, "the transaction compares too many keys")
+                raise Rejection(ErrorCode.RANGE_TOO_LARGE, "the transaction compares too many keys")
             self._budget.keys_left -= 1
             empty = False
             if not _compare(compare, version):

@@ -20,7 +20,7 @@ from kvorum_server.kv.watch_index import WatchIndex
 NOWHERE: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
-"""Delivering this many bytes counts as one unit of effort, like examining one event."""
+"""Delivering this many bytes to a watch costs one unit of work, like examining one event."""
 
 JOINED_BYTES_MAX = 512 * 1024
 """Maximum size of a batch of events for one watch."""
@@ -28,7 +28,7 @@ JOINED_BYTES_MAX = 512 * 1024
 
 @dataclass(frozen=True, slots=True)
 class WatchFilter:
-    """The range of a watch, given as in commands, and its options."""
+    """The key range and options of a watch."""
 
     key: bytes
     range_end: bytes
@@ -45,7 +45,7 @@ class GroupWatch:
     number: int
     watch_filter: WatchFilter
     position: Position
-    """The position to resume from while parked. Otherwise the watch group holds the position."""
+    """Where a paused watch resumes. While it is active, its ``WatchGroup`` has the position."""
     began_at: Position = (0, 0)
     """Log position at creation, for a watch without a start revision. The client learns it from a
     progress notification.
@@ -55,10 +55,10 @@ class GroupWatch:
 
 @dataclass(slots=True, eq=False)
 class Subscribers:
-    """The watches in a watch group that have the same filter, and their pending events.
+    """Watches with the same position, range and options, and the events queued for them.
 
-    Each event is encoded once per form, and a turn's events are batched once. Each watch adds only
-    its id, so ten thousand watches on one range cost little more than one.
+    Their events are encoded and batched only once. Each watch adds only its id, so ten thousand
+    watches on one range cost little more than one.
     """
 
     watch_filter: WatchFilter
@@ -119,7 +119,7 @@ class WatchGroup:
         ]
 
     def deliver(self, change: Change, changes: Changes) -> int:
-        """Queue `change` for the matching watches, and return the effort spent."""
+        """Queue `change` for the matching watches, and return the units of work that this took."""
         _, key, version, _ = change
         found = self._index.find(key)
         if not found:
@@ -145,7 +145,7 @@ class WatchGroup:
             effort += 1 + len(subscribers.watches) * len(encoded) // EFFORT_BYTES
         return effort
 
-    def take_told(self) -> list[tuple[GroupWatch, bytes]]:
+    def take_queued(self) -> list[tuple[GroupWatch, bytes]]:
         """Return and clear the queued events, as encoded WatchEvents without a watch id."""
         queued = []
         for subscribers in self._queued:
@@ -182,7 +182,7 @@ class GroupWatches:
     # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """Register a new watch, parked at its position."""
+        """Register a new watch, which stays paused until ``join`` is called."""
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
@@ -191,7 +191,7 @@ class GroupWatches:
         del self.members[watch]
 
     def join(self, watch: GroupWatch) -> None:
-        """Resume a parked watch from its position."""
+        """Resume a paused watch from its position."""
         assert watch.watch_group is None, "the watch is already in a watch group"
         watch_group = self._watch_groups.get(watch.position)
         if watch_group is None:
@@ -225,7 +225,7 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Park and return the watches whose next events are compacted. They cannot resume."""
+        """Pause and return the watches whose next events are compacted. They cannot resume."""
         ended: list[GroupWatch] = []
         while self._positions and self._positions[0][0] < changes.oldest_revision:
             watches = self._watch_groups[self._positions[0]].watches()
@@ -235,9 +235,9 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Queue applied events for the watches, within `effort`. Return the unused effort.
+        """Queue new events for the watches, using up to `effort` units of work. Return the rest.
 
-        Collect the events with ``take_told``. A watch group can stop between any two events and
+        Collect the events with ``take_queued``. A watch group can stop between any two events and
         continue in the next turn.
 
         Half of the effort goes to the watch groups that are furthest ahead, so that current watches
@@ -245,17 +245,17 @@ class GroupWatches:
         with the groups that they reach. Ten thousand watches that resume at different positions
         therefore read the history only once.
         """
-        for foremost, floor in ((True, effort - effort // 2), (False, 0)):
-            while effort > floor:
+        for foremost, reserve in ((True, effort - effort // 2), (False, 0)):
+            while effort > reserve:
                 due = bisect_left(self._positions, changes.next_position)
                 if not due:
                     return effort
                 position = self._positions[due - 1 if foremost else 0]
-                effort = self._run(self._watch_groups[position], changes, effort, floor)
+                effort = self._run(self._watch_groups[position], changes, effort, reserve)
         return effort
 
-    def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, floor: int) -> int:
-        """Advance one watch group until it is up to date or `effort` drops to `floor`."""
+    def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
+        """Queue events for one watch group until it is current or `effort` drops to `reserve`."""
         self._remove(watch_group)
         position = changes.next_position
         meeting = self._next_position(watch_group)
@@ -263,12 +263,12 @@ class GroupWatches:
             if meeting <= change[0]:
                 watch_group = self._gather(watch_group, change[0])
                 meeting = self._next_position(watch_group)
-            if effort <= floor:
+            if effort <= reserve:
                 position = change[0]
                 break
             effort -= 1 + watch_group.deliver(change, changes)
         watch_group = self._gather(watch_group, position)
-        self._queued += watch_group.take_told()
+        self._queued += watch_group.take_queued()
         self._add(watch_group)
         return effort
 
@@ -278,11 +278,11 @@ class GroupWatches:
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Move a running watch group to `position`, merging it with those on the way."""
+        """Advance `watch_group` to `position`, merging it with the watch groups that it passes."""
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]
             self._remove(other)
-            self._queued += watch_group.take_told()
+            self._queued += watch_group.take_queued()
             if other.count > watch_group.count:
                 watch_group, other = other, watch_group
             for watch in other.watches():
@@ -290,7 +290,7 @@ class GroupWatches:
         watch_group.position = position
         return watch_group
 
-    def take_told(self) -> list[tuple[GroupWatch, bytes]]:
+    def take_queued(self) -> list[tuple[GroupWatch, bytes]]:
         """Return and clear the queued events, in order, as WatchEvents without a watch id."""
         queued, self._queued = self._queued, []
         return queued

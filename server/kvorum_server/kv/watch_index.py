@@ -14,7 +14,7 @@ KEY_SPACE_END = b"\x00"
 
 
 class WatchedRange(Protocol):
-    """The range of a watch, given as in commands."""
+    """The key range of a watch."""
 
     @property
     def key(self) -> bytes:
@@ -84,7 +84,7 @@ class WatchIndex(Generic[AnyWatcher]):
         self._spans: dict[tuple[bytes, bytes], Span[AnyWatcher]] = {}
         self._tree: IntervalNode[AnyWatcher] | None = None
         self._fresh: dict[Span[AnyWatcher], None] = {}
-        """Spans that are not in the tree."""
+        """The watched ranges that were added since the interval tree was built."""
         self._unused = 0
         """The number of spans in the tree that have no watchers."""
 

@@ -13,7 +13,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config
 from kvorum_server.multigroup.leadership import hand_over, reachable
 from kvorum_server.placement.catalog import CatalogMachine
-from kvorum_server.placement.planner import Aims, aims_of, next_changes, ring_nodes
+from kvorum_server.placement.planner import Targets, next_changes, ring_nodes, target_nodes
 from kvorum_server.placement.ring import RingNode
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
@@ -40,7 +40,7 @@ class Balancing:
         """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
         self._nodes: tuple[RingNode, ...] = ()
-        self._aims: Aims = {}
+        self._aims: Targets = {}
         self._settled: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
         """The inputs for which the planner last had no changes. It runs again when they differ."""
         self.waiting_for = ""
@@ -78,7 +78,7 @@ class Balancing:
         nodes = ring_nodes(roster, replicas=bootstrap.replicas, able=able, lost=lost)
         if nodes != self._nodes or self._aims.keys() != roster.placements.keys() - {CATALOG_GROUP}:
             self._nodes = nodes
-            self._aims = aims_of(
+            self._aims = target_nodes(
                 roster, nodes, partitions=bootstrap.partitions, replicas=bootstrap.replicas
             )
         names = [

@@ -159,7 +159,7 @@ class GroupRequests:
             under_way[deferred.name] = retry_at
             self.ask(
                 deferred.group,
-                deferred.question,
+                deferred.command,
                 outbox,
                 partial(conclude, deferred),
                 deferred.name,

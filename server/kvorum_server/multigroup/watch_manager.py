@@ -315,7 +315,7 @@ class WatchManager:
             self._end_watch(watch, error, outbox)
         budget = outbox.budget
         budget.watch_effort = watches.advance(changes, budget.watch_effort)
-        for watch, events in watches.take_told():
+        for watch, events in watches.take_queued():
             outbox.watched(watch.connection).events.append((watch.number, events))
         changes.listen()
         if changes.oldest_revision > oldest:

@@ -11,7 +11,7 @@ from kvorum_proto.net.tls import Tls
 
 @dataclass(frozen=True, slots=True)
 class Validity:
-    """Times are in seconds since 1970; 0 means that there is no such certificate.
+    """The validity periods of a node's certificate and its CA, in Unix time; 0 = none.
 
     The CA is the one that expires first among the signer and the CAs above it.
     """
@@ -46,7 +46,7 @@ class Certificates:
 
 
 def _parse(chain: bytes, ca: bytes) -> Validity:
-    """Raise ValueError for data that is not PEM."""
+    """Return the validity of the PEM certificate `chain` and its `ca`, or raise ValueError."""
     own, *links = x509.load_pem_x509_certificates(chain)
     above = {one.subject: one for one in links}
     above |= {one.subject: one for one in x509.load_pem_x509_certificates(ca)}

@@ -30,7 +30,7 @@ class Health:
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
         """Cache of the groups placed on this node, with the catalog and index it was built from."""
 
-    def look(self, now: float) -> bool:
+    def update(self, now: float) -> bool:
         """Update the leader check and return whether all checks pass."""
         if self._has_leader():
             self._led_at = now
@@ -55,7 +55,8 @@ class Health:
             Check("member", self._membership_failure()),
             Check("leader", "" if self._is_led else "no contact with a leader; is there a quorum?"),
             Check(
-                "disk", "writes are refused until space is free" if self._manager.disk_full else ""
+                "disk",
+                "writes are refused until disk space is freed" if self._manager.disk_full else "",
             ),
             Check("state", ", ".join(self._incomplete())),
             Check("running", "the node is shutting down" if self._manager.stopping else ""),
@@ -66,7 +67,11 @@ class Health:
         if manager.was_removed:
             return "removed from the cluster"
         if manager.bootstrap is None:
-            others = "to be let in" if self._joins() else "for the other initial nodes"
+            others = (
+                "to be added with `kvorum member add`"
+                if self._joins()
+                else "for the other initial nodes"
+            )
             return f"waiting {others}"
         return ""
 
@@ -80,7 +85,7 @@ class Health:
             if replica.consensus.rebuilding or replica.applied[0] == 0
         )
         for group in sorted(missing):
-            yield f"group {group} waits for its state"
+            yield f"group {group} has not received its data yet"
 
     def _wanted(self) -> set[GroupId]:
         catalog = self._manager.directory.catalog
@@ -105,7 +110,7 @@ class Absences:
         self._seen_at: dict[NodeId, float] = {}
         self._started_at = now
 
-    def look(self, connected: Collection[NodeId], now: float) -> None:
+    def update(self, connected: Collection[NodeId], now: float) -> None:
         """Record the members that are connected at `now`."""
         for identity in connected:
             self._seen_at[identity] = now
@@ -114,7 +119,7 @@ class Absences:
         """Return the seconds since a member was last connected.
 
         >>> absences = Absences(10.0)
-        >>> absences.look({1}, 12.0)
+        >>> absences.update({1}, 12.0)
         >>> absences.silent_seconds(1, 15.0), absences.silent_seconds(2, 15.0)
         (3.0, 5.0)
         """

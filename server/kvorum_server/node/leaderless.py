@@ -5,8 +5,8 @@ from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.peers.peer_streams import PeerStreams
 from kvorum_server.types import GroupId, OperatorLog
 
-PATIENCE_TIMEOUTS = 3
-"""Maximum election timeouts to wait before warning, because leader changes are normal."""
+GRACE_TIMEOUTS = 3
+"""How many election timeouts a group may lack a leader before a warning is logged."""
 REPEAT_SECONDS = 60.0
 
 
@@ -18,7 +18,7 @@ class LeaderlessGroups:
 
     def __init__(self, manager: ReplicaManager, peers: PeerStreams, log: OperatorLog) -> None:
         config = manager.config
-        self._grace_seconds = PATIENCE_TIMEOUTS * config.election_ticks_max * config.tick_ms / 1000
+        self._grace_seconds = GRACE_TIMEOUTS * config.election_ticks_max * config.tick_ms / 1000
         self._manager = manager
         self._peers = peers
         self._log = log
@@ -27,7 +27,7 @@ class LeaderlessGroups:
         self._has_warned = False
         self._warned_at = float("-inf")
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Check all groups and log if necessary. Called periodically."""
         replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.hears_leader]
@@ -40,7 +40,7 @@ class LeaderlessGroups:
                 "no leader",
                 groups=shorten(", ".join(map(str, sorted(late)))),
                 for_seconds=round(now - min(self._since[group] for group in late)),
-                not_connected=shorten(", ".join(absent)) or "nobody",
+                not_connected=shorten(", ".join(absent)) or "none",
             )
         elif self._has_warned and not missing:
             self._has_warned = False

@@ -31,7 +31,7 @@ TTL_MS_MAX = 1 << 62
 """A lease expiry has 63 bits. Half of that range is reserved for log time."""
 
 LONG_TICKS_MIN = 20
-"""`tick_ms` is reduced only until this many ticks fit in the election timeout field."""
+"""An oversized ``tick_ms`` is reduced until this many ticks fit in a 32-bit timeout."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ _IN_LEASE = "a lease row cannot store a later expiry"
 _IN_STATUS = "a longer election timeout does not fit in the status"
 
 FIELDS = (
-    _fixed("weight", UINT32_MAX, "a hello cannot carry a larger number"),
+    _fixed("weight", UINT32_MAX, "the peer handshake cannot carry a larger number"),
     _fixed("session_window", UINT32_MAX, "a larger number cannot be sent to clients"),
     _fixed("session_idle_ms", UINT64_MAX, _IN_RECORD),
     _fixed("request_id_retention_ms", UINT64_MAX, _IN_RECORD),
@@ -91,7 +91,7 @@ FIELDS = (
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )
-"""Options stored in fixed-size fields. In this order, each step leaves a valid Config."""
+"""Upper bounds for options that are stored in fixed-size fields, in the order to apply them."""
 
 AT_MOST = (
     Bound(
@@ -117,12 +117,12 @@ AT_MOST = (
     Bound(
         "entry_bytes_max",
         lambda _, largest: largest.of_nodes,
-        "more does not fit in a peer frame",
+        "a larger message does not fit in a peer frame",
     ),
     Bound(
         "append_bytes_max",
         lambda _, largest: largest.of_nodes,
-        "more does not fit in a peer frame",
+        "a larger message does not fit in a peer frame",
     ),
     Bound(
         "session_bytes_max",
@@ -145,30 +145,30 @@ AT_LEAST = (
     Bound(
         "client_outbox_bytes_max",
         lambda config, _: 2 * (config.turn_reply_bytes_max + _largest_response(config)),
-        "a turn may reply with turn_reply_bytes_max plus one more response",
+        "it must hold two batches of responses, each of turn_reply_bytes_max plus one response",
     ),
 )
 
 
-def that_work(config: Config) -> tuple[Config, list[str]]:
+def make_consistent(config: Config) -> tuple[Config, list[str]]:
     """Return a config with consistent limits, and a note for each value that was changed.
 
-    >>> config, notes = that_work(Config(append_bytes_max=1 << 26))
-    >>> config.append_bytes_max >> 20, notes
-    (14, ['append_bytes_max is 64MiB, 15296KiB is used: more does not fit in a peer frame'])
+    >>> config, notes = make_consistent(Config(append_bytes_max=1 << 26))
+    >>> config.append_bytes_max >> 20, notes[0].partition(",")[0]
+    (14, 'append_bytes_max is 64MiB; using 15296KiB instead')
     """
-    config, notes = kept(config, FIELDS + AT_MOST, min)
-    config, more = kept(config, AT_LEAST, max)
+    config, notes = clamp(config, FIELDS + AT_MOST, min)
+    config, more = clamp(config, AT_LEAST, max)
     return config, notes + more
 
 
-def kept(
+def clamp(
     config: Config,
     bounds: Sequence[Bound],
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """Apply `bounds` in order, each to the result of the previous. Return config and notes."""
+    """Clamp the options to `bounds`, in order. Return the new config and a note for each change."""
     notes = []
     for bound in bounds:
         name, configured = bound.option, getattr(config, bound.option)
@@ -177,5 +177,5 @@ def kept(
             change: dict[str, Any] = {name: value}
             config = replace(config, **change)
             was, is_now = amount_of(name, configured), amount_of(name, value)
-            notes.append(f"{name} is {was}, {is_now} is used: {bound.reason}")
+            notes.append(f"{name} is {was}; using {is_now} instead, because {bound.reason}")
     return config, notes

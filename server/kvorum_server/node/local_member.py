@@ -1,4 +1,4 @@
-"""The local node as a cluster member: its hello, its contacts, and cluster bootstrap.
+"""The local node as a cluster member: its handshake data, its peers, and cluster bootstrap.
 
 Information about the cluster comes from three sources, in order of precedence: the catalog, the
 bootstrap record, and the startup options.
@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from kvorum_proto.peer_pb2 import Bootstrap, PeerHello
 from kvorum_server.config import Config, ConfigError
-from kvorum_server.initial_cluster import InitialCluster, is_everywhere, parse_addresses
+from kvorum_server.initial_cluster import InitialCluster, is_wildcard, parse_addresses
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.startup_checks import (
     address_of_member,
@@ -17,7 +17,12 @@ from kvorum_server.node.startup_checks import (
     moved_members,
 )
 from kvorum_server.peers.handshake import LocalNode
-from kvorum_server.placement.bootstrap import choices_of, choices_told, common_level, make_bootstrap
+from kvorum_server.placement.bootstrap import (
+    choices_of,
+    common_level,
+    configured_choices,
+    make_bootstrap,
+)
 from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
 
@@ -62,7 +67,8 @@ class LocalMember:
         if not self.joins:
             raise ConfigError(
                 f"{self._config.data} has a quarantined log: this node belonged to a cluster and "
-                "must not bootstrap another one; name members of it in --join, or restore a backup"
+                "must not bootstrap another one; list members of that cluster in --join, or "
+                "restore a backup"
             )
 
     def check_options(self) -> None:
@@ -85,7 +91,7 @@ class LocalMember:
         catalog = directory.catalog
         roster = None if catalog is None else catalog.roster
         bootstrap = manager.bootstrap if manager.has_bootstrapped else None
-        configured = choices_told(config, founds=self._is_bootstrapper)
+        configured = configured_choices(config, is_bootstrapper=self._is_bootstrapper)
         return LocalNode(
             name=config.name,
             identity=manager.identity,
@@ -117,7 +123,7 @@ class LocalMember:
         """Return the address to advertise, avoiding a wildcard listen address if possible."""
         config = self._config
         configured = config.advertise or self._moved.get(config.name, config.listen)
-        if not is_everywhere(configured):
+        if not is_wildcard(configured):
             return configured
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         named = self._initial_cluster.addresses if self._initial_cluster else {}
@@ -159,8 +165,9 @@ class LocalMember:
         ]
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """Return contacts for a possible address swap: the member whose address this node now uses
-        may be at this node's old address.
+        """Return extra addresses to dial in case two members have swapped addresses.
+
+        The member whose address this node now uses may be at this node's old address.
         """
         own = next((one.address for one in known if one.identity == self._manager.identity), "")
         here = self._config.listen
@@ -187,10 +194,14 @@ class LocalMember:
     def _is_bootstrapper(self) -> bool:
         """Whether this node is responsible for creating the bootstrap record."""
         named = None if self.joins else self._initial_cluster
-        return named is not None and self._config.name == named.starter
+        return named is not None and self._config.name == named.bootstrapper
 
-    def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Create the bootstrap record, once, on the first-named node when all are connected."""
+    def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
+        """Return the bootstrap record of a new cluster, or None if it must not be created now.
+
+        The first node in ``initial_cluster`` creates it once, when `fresh` has the handshakes of
+        all the others.
+        """
         if self._initial_cluster is None or not self._is_bootstrapper or self._has_made_bootstrap:
             return None
         config, members = self._config, self._initial_cluster.members

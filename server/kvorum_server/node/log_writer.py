@@ -55,10 +55,10 @@ class LogWriter:
             self._write()
 
     def tick(self, now: float) -> None:
-        """Retry writes that failed on a full disk, and write a claim after an idle period.
+        """Retry writes that failed on a full disk, and log the synced position when idle.
 
-        The claim records how much of the log is durable, so that recovery can distinguish a torn
-        tail from corruption of acknowledged data.
+        That record (a *claim*) lets recovery distinguish an interrupted write from corruption of
+        acknowledged data.
         """
         if self._was_busy:
             self._was_busy, self._busy_at = False, now
@@ -76,7 +76,7 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether a tick has no work: the claim is written and no write or sync is pending."""
+        """Whether no write or sync is pending, and the synced position has been logged."""
         return self._has_claimed and not (self._is_syncing or self._writes)
 
     def _write(self) -> None:

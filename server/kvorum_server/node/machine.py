@@ -23,11 +23,11 @@ class ClockSteps:
         self._offset = wall - steady
         self.count = 0
 
-    def look(self, wall: float, steady: float) -> float:
+    def check(self, wall: float, steady: float) -> float:
         """Return the seconds by which the wall clock has stepped since the last call.
 
         >>> steps = ClockSteps(1000.0, 5.0)
-        >>> steps.look(1001.0, 6.0), steps.look(1062.0, 7.0), steps.count
+        >>> steps.check(1001.0, 6.0), steps.check(1062.0, 7.0), steps.count
         (0.0, 60.0, 1)
         """
         step = wall - steady - self._offset

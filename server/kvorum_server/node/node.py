@@ -24,7 +24,7 @@ from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import Activity
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_files import expand_home
-from kvorum_server.auth.auditor import Act
+from kvorum_server.auth.auditor import AuditRecord
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls
@@ -54,7 +54,7 @@ from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
 from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
-from kvorum_server.node.state_opening import leave_note, open_directory
+from kvorum_server.node.state_opening import open_directory, record_corruption
 from kvorum_server.node.status import backup_header, node_status, plaintext_alarm
 from kvorum_server.node.worker import Worker
 from kvorum_server.peers.peer_connections import PeerConnections
@@ -93,7 +93,7 @@ class Node:
         self._alarm: asyncio.TimerHandle | None = None
         self._health_at = self._directory_at = 0.0
         self._revoked: object = None
-        self._plaintext_alarm = ""
+        self._plaintext_alarm: str | None = None
 
     # --- Startup ---
 
@@ -150,7 +150,7 @@ class Node:
             try:
                 return await self._stopped
             except StorageError as error:
-                leave_note(self.config, error)
+                record_corruption(self.config, error)
                 raise
             finally:
                 if self._handover is not None:
@@ -299,7 +299,7 @@ class Node:
         resources.callback(self._audit.close)
         return self._audit.write
 
-    def _write_audit_records(self, acts: Sequence[Act]) -> None:
+    def _write_audit_records(self, acts: Sequence[AuditRecord]) -> None:
         """Write the audit records of a turn, if the audit log is enabled."""
         if self._audit is not None:
             for act in acts:
@@ -424,9 +424,9 @@ class Node:
         for _ in self.core.carry_out(effects):
             pass
         ended_at = boot_time()
-        self._instruments.turned(effects, begun_at, ended_at)
+        self._instruments.record_turn(effects, begun_at, ended_at)
         self._write_audit_records(effects.acts)
-        self._slow_requests.look(effects.served, ended_at)
+        self._slow_requests.check(effects.served, ended_at)
         self._close_revoked()
 
     def _node_using(self, serial: str) -> str:
@@ -459,14 +459,14 @@ class Node:
 
     def _check_health(self) -> None:
         now = self._health_at = self._loop.time()
-        self._server.health.set_serving(self._health.look(now))
-        self._activity.look(now)
+        self._server.health.set_serving(self._health.update(now))
+        self._activity.update(now)
 
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
-        self.absences.look(self.core.manager.peers, now)
-        if step := self.clock_steps.look(time.time(), boot_time()):
+        self.absences.update(self.core.manager.peers, now)
+        if step := self.clock_steps.check(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
         alarm = plaintext_alarm(self.core.manager, self.config)
         if alarm and not self._plaintext_alarm:

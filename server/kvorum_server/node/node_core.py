@@ -162,7 +162,7 @@ class NodeCore:
         self.tick_clock.next_at = now
         self._wake_when_due()
         if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
-            alone = self.member.found({})
+            alone = self.member.create_bootstrap({})
             assert alone is not None
             self.post(Bootstrapped(alone))
         self.peers.refresh()
@@ -307,7 +307,7 @@ class NodeCore:
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
-            self._leaderless.look(now)
+            self._leaderless.check(now)
             if self._sent_log_end != self.wal.durable_end:
                 self._sent_log_end = self.wal.durable_end
                 self.peers.send_log_end()

@@ -21,7 +21,7 @@ class SlowRequests:
         self._lines = 0
         self._suppressed = 0
 
-    def look(self, answered: Sequence[Served], now: float) -> None:
+    def check(self, answered: Sequence[Served], now: float) -> None:
         """Log the slow requests among `answered`, which were answered at `now`."""
         if self._limit_seconds:
             for served in answered:
@@ -50,10 +50,11 @@ class SlowRequests:
 
 
 def stages(served: Served, now: float) -> dict[str, float]:
-    """Return the seconds spent in each stage. An unmeasured stage is added to the next one.
+    """Return the seconds that a request spent in each stage.
 
-    ``queue`` is the wait for a turn, ``disk`` the leader's log write, ``peers`` the additional wait
-    for a quorum, and ``apply`` the remainder. A read has only ``peers`` and ``read``.
+    ``queue`` is the wait before processing, ``disk`` the leader's log write, ``peers`` the
+    additional wait for a quorum, and ``apply`` the remainder. A read has only ``peers`` and
+    ``read``. An unmeasured stage is added to the next one.
     """
     agreed_at = served.agreed_at or served.taken_at
     if isinstance(served.example, Query):

@@ -16,17 +16,17 @@ from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
-from kvorum_server.initial_cluster import InitialCluster, is_everywhere, split_address
-from kvorum_server.placement.bootstrap import choices_of, choices_told
+from kvorum_server.initial_cluster import InitialCluster, is_wildcard, split_address
+from kvorum_server.placement.bootstrap import choices_of, configured_choices
 
 
 def check_first_start(config: Config, initial_cluster: InitialCluster | None) -> None:
     """Raise ConfigError unless the options are valid for an initial node of a new cluster."""
     if initial_cluster is None:
         raise ConfigError(
-            "initial_cluster is missing; name the nodes of a new cluster, this one included: "
-            f"--initial-cluster {config.name}={config.listen}, or members of a running one: "
-            "--join HOST:PORT,..."
+            "initial_cluster is missing; to create a cluster, list its nodes including this one "
+            f"(--initial-cluster {config.name}={config.listen}); to join one, use --join "
+            "HOST:PORT,..."
         )
     if config.name not in initial_cluster.addresses:
         raise ConfigError(
@@ -49,15 +49,16 @@ def check_restart(
     if initial_cluster is not None and names != set(initial_cluster.addresses):
         known = ",".join(f"{member.name}={member.address}" for member in bootstrap.members)
         raise ConfigError(
-            f"initial_cluster disagrees with the data in {config.data}, which began as {known}; "
-            "name these nodes, at their current addresses, or choose another --data directory"
+            f"initial_cluster disagrees with the data in {config.data}, whose cluster was created "
+            f"with {known}; list these nodes at their current addresses, or choose another --data "
+            "directory"
         )
     kept = choices_of(bootstrap)
-    for option, configured in choices_told(config, founds=False).items():
+    for option, configured in configured_choices(config, is_bootstrapper=False).items():
         if configured != kept[option]:
             raise ConfigError(
                 f"{option} is {configured}, but the cluster of {config.data} has {kept[option]}, "
-                "which cannot be changed; leave the option out, or choose another --data directory"
+                "which cannot be changed; omit the option, or choose another --data directory"
             )
     if own_name not in ("", config.name):
         raise ConfigError(
@@ -96,12 +97,12 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
     return config.listen if same_host else known
 
 
-def address_warning(config: Config, address: str) -> str:
-    """Return a warning if the node listens on a different IP address than it advertises."""
+def address_warning(config: Config, address: str) -> str | None:
+    """Return a warning if the node listens on another IP address than it advertises, or None."""
     hosts = [split_address(each)[0] for each in (config.listen, address)]
-    if hosts[0] == hosts[1] or not all(map(is_literal, hosts)) or is_everywhere(config.listen):
-        return ""
+    if hosts[0] == hosts[1] or not all(map(is_literal, hosts)) or is_wildcard(config.listen):
+        return None
     return (
-        f"the cluster sends clients to {address}, and this node listens on {config.listen}; if it "
-        f"has moved, start it with --advertise {config.listen}"
+        f"the cluster sends clients to {address}, but this node listens on {config.listen}; if "
+        f"the node has moved, start it with --advertise {config.listen}"
     )

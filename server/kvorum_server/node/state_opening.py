@@ -50,7 +50,7 @@ from kvorum_server.storage.rows import DamagedRows
 
 
 def is_state_damage(error: Exception) -> bool:
-    """Return whether `error` means that the rows, and only the rows, are corrupt."""
+    """Return whether `error` means that the RocksDB state is corrupt while the log is intact."""
     if isinstance(error, EngineDamage):
         return error.is_corruption
     return isinstance(error, StateDamaged | DamagedRows)
@@ -140,7 +140,7 @@ def open_state(
     return _open(config, without_states(recovered))
 
 
-def leave_note(config: Config, error: StorageError) -> None:
+def record_corruption(config: Config, error: StorageError) -> None:
     """Record state corruption for the next start, if `error` indicates it."""
     if is_state_damage(error):
         # If the note cannot be written either, the original error is the one to report.

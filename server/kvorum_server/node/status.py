@@ -1,7 +1,7 @@
 """Builds a node's status. This needs no quorum and changes nothing.
 
-All values are read between two turns, so they are consistent with each other. They reflect only
-this node's view, for example of the leader. The CLI queries every node and compares the responses.
+All values are read in one synchronous call, so they are consistent with each other. They reflect
+only this node's view, for example of the leader. The CLI queries every node and compares them.
 """
 
 import resource
@@ -99,11 +99,11 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
         status.alarms.append(alarm)
 
 
-def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str:
-    """Return an alarm if ``tls_plain`` lets unauthenticated peers bypass auth, else ``""``."""
+def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str | None:
+    """Return an alarm if ``tls_plain`` lets unauthenticated peers bypass auth, or None."""
     catalog = manager.directory.catalog
     if config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
-        return ""
+        return None
     return "accepts plaintext although auth is enabled: restart it without --tls-plain"
 
 
@@ -167,13 +167,20 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
     if manager.bootstrap is None:
-        found.append("waiting to be let in" if joins else "waiting for the other initial nodes")
+        found.append(
+            "waiting to be added with `kvorum member add`"
+            if joins
+            else "waiting for the other initial nodes"
+        )
     for group, replica in sorted(manager.replicas.items()):
         if not manager.disk_full and replica.quorum_is_full():
-            found.append(f"group {group} refuses writes: no quorum of its disks has room")
+            found.append(
+                f"group {group} refuses writes: too few of its nodes have free disk space for a "
+                "quorum"
+            )
         if replica.consensus.rebuilding:
             found.append(
-                f"group {group}: rebuilding the state, a snapshot of the leader is awaited"
+                f"group {group}: rebuilding the state; waiting for a snapshot from the leader"
             )
         verdict = replica.comparison.verdict
         if replica.is_leader and verdict is not None and verdict.differs:

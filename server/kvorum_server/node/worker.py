@@ -13,7 +13,10 @@ from collections.abc import Callable
 
 
 class Worker:
-    """Created and stopped on the event loop, which also runs ``failed`` and every ``done``."""
+    """Runs blocking calls one at a time in a background thread.
+
+    Create and stop it on the event loop, which also runs the ``failed`` and ``done`` callbacks.
+    """
 
     def __init__(self, name: str, failed: Callable[[BaseException], None]) -> None:
         self._loop = asyncio.get_running_loop()

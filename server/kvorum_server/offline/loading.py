@@ -24,9 +24,9 @@ from kvorum_proto.wire.backup_file import (
 from kvorum_proto.wire.tokens import partition_of
 from kvorum_server.config import MIB, Config
 from kvorum_server.kv.group_view import (
-    contradiction,
-    impossible,
-    impossible_lease,
+    group_error,
+    items_error,
+    leases_error,
     restored_items,
     restored_leases,
     restored_meta,
@@ -129,7 +129,7 @@ class BackupLoader:
             raise self._damaged(
                 f"the file has data for group {saved.group}, which its header does not list"
             )
-        reason = impossible(saved)
+        reason = group_error(saved)
         if reason is not None:
             raise self._damaged(reason)
         self._saved[saved.group] = saved
@@ -142,7 +142,7 @@ class BackupLoader:
             lease._replace(owner=0) if (lease.owner or 0) > self._last_user else lease
             for lease in block.leases()
         ]
-        reason = impossible_lease(max(self._old_leases, default=0), leases)
+        reason = leases_error(max(self._old_leases, default=0), leases)
         if reason is not None:
             raise self._damaged(reason)
         self._old_leases.update((lease.lease, lease) for lease in leases)
@@ -151,7 +151,7 @@ class BackupLoader:
 
     def _load_items(self, engine: RocksEngine, saved: BackupGroup, block: ItemsBlock) -> None:
         items = list(block.items())
-        reason = contradiction(saved, self._old_leases, self._last_key, items)
+        reason = items_error(saved, self._old_leases, self._last_key, items)
         if reason is not None:
             raise self._damaged(reason)
         if not items:

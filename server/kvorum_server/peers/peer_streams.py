@@ -28,7 +28,7 @@ from kvorum_server.events import (
     PeerDisconnected,
     Received,
 )
-from kvorum_server.initial_cluster import is_everywhere, split_address
+from kvorum_server.initial_cluster import is_wildcard, split_address
 from kvorum_server.peers.codec import MalformedFrame, envelopes_of, parse_frame
 from kvorum_server.peers.handshake import (
     HandshakeRejected,
@@ -42,7 +42,7 @@ from kvorum_server.peers.handshake import (
     validate_hello,
 )
 from kvorum_server.peers.peer_frames import Packet, encode_packets, envelope_bytes
-from kvorum_server.placement.bootstrap import flaw_in
+from kvorum_server.placement.bootstrap import bootstrap_error
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.types import Contact, Envelope, NodeId, OperatorLog
 
@@ -73,7 +73,7 @@ class LocalPeer(Protocol):
         """Return the nodes to connect to, given that `connected` streams exist."""
         ...
 
-    def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
+    def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
         """Return a new bootstrap record if this node must create the cluster now, or None.
 
         `fresh` has the handshakes of the connected nodes that belong to no cluster yet. The record
@@ -461,7 +461,7 @@ class PeerStreams:
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
-        if not is_everywhere(hello.address) and not self._is_address_known(hello):
+        if not is_wildcard(hello.address) and not self._is_address_known(hello):
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
@@ -562,7 +562,9 @@ class PeerStreams:
         """
         if self._member.introduction().bootstrap is None:
             present = [self.hellos[identity] for identity in self._streams]
-            bootstrap = self._member.found({one.name: one for one in present if one.fresh})
+            bootstrap = self._member.create_bootstrap(
+                {one.name: one for one in present if one.fresh}
+            )
             if bootstrap is not None:
                 self._post(Bootstrapped(bootstrap))
 
@@ -583,7 +585,7 @@ class PeerStreams:
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash
         is_named = any(one.identity == own.identity for one in (*bootstrap.members, *members))
         if own.bootstrap is None and is_ours and is_named:
-            problem = flaw_in(bootstrap, PROTOCOLS)
+            problem = bootstrap_error(bootstrap, PROTOCOLS)
             if problem:
                 raise MalformedFrame(f"invalid bootstrap record: {problem}")
             self._first_members = [

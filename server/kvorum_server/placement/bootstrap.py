@@ -142,8 +142,8 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     kept = with_cluster_settings(config, bootstrap)
     defaults = Config()
     changed = [
-        f"this cluster was created with a {name} of {bootstrap.settings[name]}, "
-        f"{getattr(kept, name)} is used, which is the maximum"
+        f"this cluster was created with a {name} of {bootstrap.settings[name]}, which is above "
+        f"the maximum; using {getattr(kept, name)}"
         for name in CLUSTER_SETTINGS
         if bootstrap.settings.get(name, 0) > getattr(kept, name)
     ]
@@ -155,19 +155,19 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     ]
 
 
-def flaw_in(bootstrap: Bootstrap, protocols: Collection[str]) -> str | None:
-    """Return why a bootstrap record from another source is invalid, or None if it is valid.
+def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | None:
+    """Return why a bootstrap record received from a peer is invalid, or None.
 
-    >>> flaw_in(Bootstrap(partitions=1, replicas=2), ["raft"])
-    'it names 0 nodes for 2 replicas of 1 partitions'
+    >>> bootstrap_error(Bootstrap(partitions=1, replicas=2), ["raft"])
+    'it has an invalid combination of 0 nodes, 2 replicas and 1 partitions'
     """
     identities = {member.identity for member in bootstrap.members}
     if len(identities) != len(bootstrap.members):
         return "two of its nodes have the same identity"
     if not 1 <= bootstrap.replicas <= len(identities) or bootstrap.partitions < 1:
         return (
-            f"it names {len(identities)} nodes for {bootstrap.replicas} replicas of "
-            f"{bootstrap.partitions} partitions"
+            f"it has an invalid combination of {len(identities)} nodes, {bootstrap.replicas} "
+            f"replicas and {bootstrap.partitions} partitions"
         )
     if bootstrap.protocol not in protocols:
         return f"its consensus protocol is {bootstrap.protocol!r}, which is not supported"
@@ -181,18 +181,18 @@ def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
     return {"consensus": bootstrap.protocol, "write_quorum": str(bootstrap.write_quorum)}
 
 
-def choices_told(config: Config, *, founds: bool) -> dict[str, str]:
+def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, str]:
     """Return the consensus options that are set in `config`.
 
     A node accepts the cluster's value for an option that is not set. If the node bootstraps the
-    cluster (`founds`), its defaults count as set.
+    cluster (`is_bootstrapper`), its defaults count as set.
 
-    >>> choices_told(Config(write_quorum=2), founds=False)
+    >>> configured_choices(Config(write_quorum=2), is_bootstrapper=False)
     {'write_quorum': '2'}
-    >>> choices_told(Config(write_quorum=2), founds=True)
+    >>> configured_choices(Config(write_quorum=2), is_bootstrapper=True)
     {'consensus': 'raft', 'write_quorum': '2'}
     """
-    if founds:
+    if is_bootstrapper:
         return {"consensus": config.protocol, "write_quorum": str(config.write_quorum)}
     configured = {"consensus": config.consensus, "write_quorum": str(config.write_quorum or "")}
     return {option: value for option, value in configured.items() if value}

@@ -54,10 +54,10 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""The maximum interval between two entries while auth is enabled."""
+"""How often an idle catalog with auth enabled appends an entry that records the time."""
 
 BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest level at which every supporting release reads ``Bootstrap.level``."""
+"""The lowest feature level that a cluster can take directly from its bootstrap record."""
 
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
 """Commands that describe a node and therefore need its name and address."""
@@ -71,7 +71,7 @@ _USER_COMMANDS = frozenset(
 
 
 class CatalogMachine:
-    """The StateMachine of group 0, stored in the rows of one space."""
+    """The replicated state machine of the catalog (group 0): members, placement and accounts."""
 
     def __init__(
         self,
@@ -84,7 +84,7 @@ class CatalogMachine:
         auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """Load the rows of `space`, or initialize them from `bootstrap` if there are none.
+        """Load the rows with the key prefix `space`, or create them from `bootstrap`.
 
         `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
         why auth cannot be enabled; both return None if there is no obstacle. They are called only
@@ -122,10 +122,10 @@ class CatalogMachine:
             for one in self.accounts.users.values()
             if one.number in self._restored_versions
         )
-        """Whether the tokens of a replaced password are valid, or could become valid again."""
+        """Whether the token signing key must be replaced to invalidate an old password's tokens."""
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return no positions, because the catalog has no locks."""
+        """Return an empty list: no command has to wait, because the catalog has no locks."""
         return []
 
     def lease_keys(self, _: int) -> int:
@@ -150,7 +150,7 @@ class CatalogMachine:
             )
         arm = submission.WhichOneof("command")
         if arm is None:
-            return Error(code=ErrorCode.MALFORMED, message="the submission has no command")
+            return Error(code=ErrorCode.MALFORMED, message="the request contains no command")
         if arm not in CATALOG_COMMANDS and arm != "hash_state":
             return _invalid(f"{arm} is a command of a partition, not of the catalog (group 0)")
         if arm == "recover_cluster":
@@ -158,13 +158,16 @@ class CatalogMachine:
                 "recover_cluster can only be run by `kvorum-server recover` on a stopped node"
             )
         if submission.session or submission.HasField("request"):
-            return _invalid("the catalog has no sessions: its commands are idempotent")
+            return _invalid(
+                "a command for the catalog (group 0) must not have a session or request id; it "
+                "is safe to retry without one"
+            )
         if arm in _NAMED:
             command = getattr(submission, arm)
             if not command.name or not command.address:
                 return _invalid("a member needs a name and an address")
         if arm in ("set_member", "join_member") and not getattr(submission, arm).identity:
-            return _invalid("a member needs an identity")
+            return _invalid("the command lacks the member's node identity, which must not be 0")
         if arm == "remove_member":
             return self._admit_removal(submission.remove_member.name)
         return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
@@ -188,8 +191,9 @@ class CatalogMachine:
             return self._check_not_in_use(submission.revoke_certificate.serial)
         if self._level < USERS_FIRST_LEVEL:
             return _invalid(
-                f"users need feature level {USERS_FIRST_LEVEL}, this cluster has {self._level}; "
-                f"when all nodes are upgraded: kvorum cluster level {USERS_FIRST_LEVEL}"
+                f"users need feature level {USERS_FIRST_LEVEL}, but this cluster has "
+                f"{self._level}; upgrade all nodes, then run 'kvorum cluster level "
+                f"{USERS_FIRST_LEVEL}'"
             )
         if submission.HasField("set_auth") and submission.set_auth.enabled:
             reason = None if self.accounts.enabled else self._auth_obstacle()
@@ -197,7 +201,10 @@ class CatalogMachine:
         return None
 
     def _check_not_in_use(self, text: str) -> Error | None:
-        """Reject a revocation that would disconnect a node: an undo might then lack a quorum."""
+        """Reject revoking a certificate that a node uses.
+
+        That would disconnect the node, and the cluster might then lack the quorum to undo it.
+        """
         try:
             serial = parse_serial(text)
         except ValueError as error:
@@ -261,8 +268,8 @@ class CatalogMachine:
         before = dict(self._rows(self.roster))
         try:
             self._change(submission, index)
-        except CatalogRejection as refusal:
-            return _invalid(str(refusal))
+        except CatalogRejection as rejection:
+            return _invalid(str(rejection))
         self._write(before, dict(self._rows(self.roster)))
         return None
 
@@ -272,8 +279,8 @@ class CatalogMachine:
         before = copy(self.accounts)
         try:
             self.accounts.change(submission, index, level=self._level)
-        except CatalogRejection as refusal:
-            return _invalid(str(refusal))
+        except CatalogRejection as rejection:
+            return _invalid(str(rejection))
         self._write_users(before, self.accounts)
         if submission.HasField("set_token_key"):
             self._must_replace_key = False
@@ -311,7 +318,7 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """Apply a command to the roster. Raises CatalogRejection."""
+        """Apply a command that changes members or placements. Raises CatalogRejection."""
         roster = self.roster
         match submission.WhichOneof("command"):
             case "set_member":
@@ -396,7 +403,9 @@ class CatalogMachine:
             return result
         if query.WhichOneof("query") != "members":
             result.error.code = ErrorCode.MALFORMED
-            result.error.message = "the catalog does not know this query"
+            result.error.message = (
+                "the catalog (group 0) supports only the queries members and users"
+            )
             return result
         roster = self.roster
         result.members.level = self._level
@@ -432,7 +441,7 @@ class CatalogMachine:
         return []
 
     def deferred_requests(
-        self, log_time: int, under_way: Container[bytes], level: int = FEATURE_LEVEL
+        self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
         """Return no requests, because the catalog takes no part in transactions."""
         return ()
@@ -484,7 +493,7 @@ class CatalogMachine:
                 yield self._key(table, suffix), message.SerializeToString(deterministic=True)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Write the difference between two sets of roster rows, which are small."""
+        """Write the rows that differ between `before` and `after`, and delete the removed ones."""
         for key in before.keys() - after.keys():
             self._overlay.delete(key)
         for key, row in after.items():
@@ -531,7 +540,7 @@ class CatalogMachine:
 
 
 def _first_level(bootstrap: Bootstrap) -> int:
-    """Return the level of the catalog before its first entry."""
+    """Return the feature level of a new cluster, before the catalog's first log entry."""
     if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
         return bootstrap.level
     # An older release may build the same rows from this record, and it ignores `level`. The nodes

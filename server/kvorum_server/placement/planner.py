@@ -1,4 +1,4 @@
-"""Plans the next placement changes from the difference between desired and actual state.
+"""Plans which partitions move next, by comparing their desired and actual nodes.
 
 In a cluster with several partitions, the catalog leader runs the planner periodically. The ring
 gives the ideal nodes of a group (see ``ring.py``), the placement gives its assigned nodes, and the
@@ -14,7 +14,7 @@ from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.placement.roster import Roster
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
-Aims = Mapping[GroupId, Sequence[NodeId]]
+Targets = Mapping[GroupId, Sequence[NodeId]]
 """The nodes that should hold each group, with the preferred leader first."""
 
 
@@ -54,15 +54,17 @@ def ring_nodes(
     return tuple(staying)
 
 
-def aims_of(roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int) -> Aims:
-    """Return the ring's assignment, with as few moves as possible from the current placements."""
+def target_nodes(
+    roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int
+) -> Targets:
+    """Return the nodes that should hold each partition, with as few replica moves as possible."""
     present = {placement.group: _voters(placement) for placement in _partitions(roster)}
     return place(present, nodes, partitions=partitions, replicas=replicas)
 
 
 def next_changes(
     roster: Roster,
-    aims: Aims,
+    targets: Targets,
     nodes: Collection[RingNode],
     *,
     connected: Collection[NodeId],
@@ -74,7 +76,7 @@ def next_changes(
     target nodes has become unusable. A group without a connected quorum is skipped and does not
     count towards the limit.
 
-    A placement always keeps its full number of seats, so no replica is removed without a
+    A placement always keeps its full number of replicas, so no replica is removed without a
     replacement. The group itself waits until the replacement has caught up.
 
     The planner is stateless, so a new leader continues from the same tables. Each command names the
@@ -94,15 +96,15 @@ def next_changes(
         report = roster.reports.get(placement.group)
         if report is None or not _has_quorum(report, connected):
             continue
-        voters, aim = _voters(placement), aims[placement.group]
+        voters, target = _voters(placement), targets[placement.group]
         is_possible = possible.issuperset(voters)
         is_settled = _is_settled(placement, report)
         moving += not is_settled
-        seats = [Seat(identity=identity, voter=True) for identity in aim]
+        seats = [Seat(identity=identity, voter=True) for identity in target]
         seats += [Seat(identity=identity) for identity in learners]
         if _members(seats) == _members(placement.seats) or (is_possible and not is_settled):
             continue
-        if len(aim) < len(voters):
+        if len(target) < len(voters):
             continue  # no replacement node is available
         newcomers = {seat.identity for seat in seats}.difference(report.voters, report.learners)
         change = PlaceGroup(group=placement.group, version=placement.version, seats=seats)

@@ -19,8 +19,8 @@ from kvorum_server.types import GroupId, NodeId
 
 POINTS = 128
 
-APART = 1.000001
-"""A replica moves only if loads differ by more than this: one, plus a rounding tolerance."""
+LOAD_DIFFERENCE_MAX = 1.000001
+"""A replica moves only if two nodes' loads differ by more than this (1 plus rounding slack)."""
 
 _DIGEST = Struct(">8Q")
 
@@ -32,7 +32,7 @@ K = TypeVar("K")
 
 @dataclass(frozen=True, slots=True)
 class RingNode:
-    """A node on the ring. Its points are derived from ``number``."""
+    """A node on the consistent hashing ring. ``number`` determines its positions."""
 
     identity: NodeId
     number: int
@@ -62,22 +62,24 @@ def distance(token: int, node: RingNode) -> float:
     return (point - token) % TOKENS / node.weight
 
 
-def share_out(total: float, weights: Mapping[K, int], room: Mapping[K, float]) -> dict[K, float]:
-    """Divide `total` by `weights`, giving no key more than its capacity in `room`.
+def divide_by_weight(
+    total: float, weights: Mapping[K, int], capacity: Mapping[K, float]
+) -> dict[K, float]:
+    """Divide `total` by `weights`, giving no key more than its capacity in `capacity`.
 
-    >>> share_out(12, {"a": 1, "b": 1, "c": 4}, {"a": 6, "b": 6, "c": 6})
+    >>> divide_by_weight(12, {"a": 1, "b": 1, "c": 4}, {"a": 6, "b": 6, "c": 6})
     {'c': 6, 'a': 3.0, 'b': 3.0}
     """
     shares: dict[K, float] = {}
     while len(shares) < len(weights):
         rest = {key: weight for key, weight in weights.items() if key not in shares}
         whole = sum(rest.values())
-        full = [key for key, weight in rest.items() if total * weight >= room[key] * whole]
+        full = [key for key, weight in rest.items() if total * weight >= capacity[key] * whole]
         if not full:
             return shares | {key: total * weight / whole for key, weight in rest.items()}
         for key in full:
-            shares[key] = room[key]
-        total -= sum(room[key] for key in full)
+            shares[key] = capacity[key]
+        total -= sum(capacity[key] for key in full)
     return shares
 
 
@@ -112,14 +114,15 @@ def place(
     """
     layout = _Layout(present, nodes, partitions, replicas)
     layout.fill()
-    _level(layout.excess(), layout.option, layout.move)
-    _level(layout.excess_of_leaders(), layout.option_to_lead, layout.lead)
+    _balance(layout.excess(), layout.movable_replica, layout.move)
+    _balance(layout.excess_of_leaders(), layout.movable_leadership, layout.lead)
     return {group: tuple(held) for group, held in layout.held.items()}
 
 
 class _Layout:
-    """The assignment being computed. The first node in each ``held`` list is the
-    preferred leader.
+    """An assignment of replicas to nodes while it is being computed.
+
+    The first node in each ``held`` list is the preferred leader.
     """
 
     def __init__(
@@ -159,20 +162,22 @@ class _Layout:
         divide whatever the zone constraint leaves open.
         """
         every = len(self.held)
-        room = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
+        capacity = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
         total = self._replicas * every
         for node in self._nodes.values():
             if not node.accepts:
                 load = len(self._groups[node.identity])
-                room[node.zone] -= load
+                capacity[node.zone] -= load
                 total -= load
         weights: dict[str, dict[NodeId, int]] = {}
         for node in self._accepting:
             weights.setdefault(node.zone, {})[node.identity] = node.weight
-        zones = share_out(total, {zone: sum(w.values()) for zone, w in weights.items()}, room)
+        zones = divide_by_weight(
+            total, {zone: sum(w.values()) for zone, w in weights.items()}, capacity
+        )
         shares: dict[NodeId, float] = {}
         for zone, members in weights.items():
-            shares |= share_out(zones[zone], members, dict.fromkeys(members, every))
+            shares |= divide_by_weight(zones[zone], members, dict.fromkeys(members, every))
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
@@ -206,16 +211,22 @@ class _Layout:
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """Return how many replicas each node holds beyond its share."""
+        """Return how many replicas each node holds above its fair share."""
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
-    def option(self, source: NodeId, target: NodeId, but: Collection[GroupId]) -> GroupId | None:
-        """Return the group nearest to `target` that can move there from `source`, or None."""
+    def movable_replica(
+        self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
+    ) -> GroupId | None:
+        """Return a group whose replica can move from `source` to `target`, or None.
+
+        Groups in `excluded` are skipped. Of the others, the one nearest to `target` on the ring
+        wins.
+        """
         node = self._nodes[target]
         options = [
             group
             for group in self._groups[source]
-            if group not in but and self._fits(group, node, instead_of=source)
+            if group not in excluded and self._fits(group, node, instead_of=source)
         ]
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
@@ -229,28 +240,32 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """Return how many groups each node is to lead beyond its share."""
+        """Return how many groups each node would lead above its fair share."""
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
             for leader in held[:1]:
                 led[leader] += 1
         total = sum(led[node.identity] for node in self._accepting)
-        shares = share_out(
+        shares = divide_by_weight(
             total,
             {node.identity: node.weight for node in self._accepting},
             {node: len(groups) for node, groups in self._groups.items()},
         )
         return {node: led[node] - share for node, share in shares.items()}
 
-    def option_to_lead(
-        self, source: NodeId, target: NodeId, but: Collection[GroupId]
+    def movable_leadership(
+        self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return the group nearest to `target` that it can lead instead of `source`, or None."""
+        """Return a group whose leadership can move from `source` to `target`, or None.
+
+        Groups in `excluded` are skipped. Of the others, the one nearest to `target` on the ring
+        wins.
+        """
         node = self._nodes[target]
         options = [
             group
             for group in self._groups[target]
-            if group not in but and self.held[group][0] == source
+            if group not in excluded and self.held[group][0] == source
         ]
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
@@ -261,13 +276,13 @@ class _Layout:
         held.insert(0, target)
 
 
-def _level(
+def _balance(
     excess: dict[NodeId, float],
-    option: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
+    movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
     """Move single groups from the fullest nodes to the emptiest until the load is even."""
-    while chain := _next_chain(excess, option):
+    while chain := _next_chain(excess, movable):
         for step in chain:
             move(*step)
         excess[chain[0][1]] -= 1
@@ -276,7 +291,7 @@ def _level(
 
 def _next_chain(
     excess: Mapping[NodeId, float],
-    option: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
+    movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
     """Return the shortest chain of moves from an overloaded node to an underloaded one.
 
@@ -285,7 +300,7 @@ def _next_chain(
     """
     by_load = sorted(excess, key=lambda node: excess[node])
     for source in reversed(by_load):
-        if excess[source] - excess[by_load[0]] <= APART:
+        if excess[source] - excess[by_load[0]] <= LOAD_DIFFERENCE_MAX:
             break
         chains: dict[NodeId, tuple[Move, ...]] = {source: ()}
         waiting = deque([source])
@@ -295,11 +310,11 @@ def _next_chain(
             for target in by_load:
                 if target in chains:
                     continue
-                group = option(node, target, used)
+                group = movable(node, target, used)
                 if group is None:
                     continue
                 chains[target] = (*chains[node], (group, node, target))
-                if excess[source] - excess[target] > APART:
+                if excess[source] - excess[target] > LOAD_DIFFERENCE_MAX:
                     return chains[target]
                 waiting.append(target)
     return ()

@@ -25,16 +25,17 @@ from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 INITIAL_LEVEL = 1
-"""The level supported by every release that can read a bootstrap record."""
+"""The lowest feature level, which every release supports."""
 
 EXPECTED_FIRST_LEVEL = 2
-"""From this level on, removing a name with a pending replacement only cancels the replacement.
+"""From this feature level on, removing a member that awaits its replacement only cancels that.
+
 Below it, the existing member is removed too.
 """
 
 MEMBERS_MAX = 64
 VOTERS_MAX = 7
-"""More voters slow down every write and add little safety."""
+"""The maximum number of voters per group. More slow down every write and add little safety."""
 
 
 @dataclass(slots=True)
@@ -44,8 +45,8 @@ class Roster:
     A node passes through these states, with one command per step:
 
     * **expected**: an operator has allowed a node of this name to join (``add``, ``replace``).
-    * **member**: the node has connected with its identity (``join``). It gets a *seat* in every
-      group or, if it is a replacement, in the groups of the old node.
+    * **member**: the node has connected with its identity (``join``). It gets a *seat* (a replica
+      assignment) in every group or, if it is a replacement, in the groups of the old node.
     * **leaving**: an operator has removed or replaced it. It loses its seats outside the catalog,
       and the group leaders reconfigure (see ``reconcile.py``) and report their members. It loses
       its catalog seat last, so that a node has a catalog as long as it has data.
@@ -86,10 +87,10 @@ class Roster:
     def is_spread(self) -> bool:
         """Whether there are several partitions, so that nodes hold different subsets of them.
 
-        In that case, a new member starts with only a catalog seat, and a removed member keeps its
-        seats until others take them over. The catalog leader plans these moves (see ``planner.py``)
-        and applies them with ``place``. A *draining* member is emptied in the same way but remains
-        a member.
+        In that case, a new member starts with only a replica of the catalog, and a removed member
+        keeps its replicas until others take them over. The catalog leader plans these moves (see
+        ``planner.py``) and applies them with ``place``. A *draining* member is emptied in the same
+        way but remains a member.
         """
         return len(self.placements) > 2
 
@@ -110,7 +111,7 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """Return the smallest unused ring number."""
+        """Return the smallest unused number from which a node's hash ring positions derive."""
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -154,7 +155,7 @@ class Roster:
                 raise CatalogRejection(f"{address} is where {expected.name} is expected")
 
     def replace(self, command: ReplaceMember) -> None:
-        """Allow a node of the new name to join and take over the seats of an existing member."""
+        """Allow a new node to join and take over the replicas of an existing member."""
         old = self._known(command.name)
         if old.leaving_since:
             raise CatalogRejection(
@@ -209,7 +210,10 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """Give a new member a seat in `placement`; a replacement gets one only if `old` had one."""
+        """Assign a replica in `placement` to a new member.
+
+        A replacement node gets one only if the member `old` had one.
+        """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
         replaces = 0
@@ -247,7 +251,7 @@ class Roster:
                     placement.version = version
 
     def remove(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
-        """Start removing a member, or cancel the expectation of a node that has not joined.
+        """Start removing a member, or withdraw the permission to join from a node yet to join.
 
         If a node of the same name is expected as a replacement, cancel only that expectation (see
         ``EXPECTED_FIRST_LEVEL``).
@@ -268,7 +272,7 @@ class Roster:
         if self.is_spread and not member.learner:
             self._check_capacity_without(member)
         self.expected.pop(name, None)
-        self._take_seats(member, version, at_once=not self.is_spread)
+        self._take_seats(member, version, immediately=not self.is_spread)
 
     def drain(self, command: DrainMember) -> None:
         """Start or stop draining a member of its partitions. It remains a member."""
@@ -302,18 +306,18 @@ class Roster:
                 f"without {member.name}; add another member first, or replace it"
             )
 
-    def _take_seats(self, member: MemberInfo, version: int, *, at_once: bool = True) -> None:
+    def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
         """Mark `member` as leaving.
 
-        It loses its partition seats now if `at_once` is set, or else when the planner reassigns
-        them. It loses its catalog seat last.
+        Its partition replicas are unassigned now if `immediately` is set, or else when the planner
+        moves them. Its catalog replica is unassigned last.
         """
         member.leaving_since = version
         for expected in self.expected.values():
             if expected.replaces == member.identity:
                 expected.replaces = 0
         for placement in self.placements.values():
-            if at_once and placement.group != CATALOG_GROUP:
+            if immediately and placement.group != CATALOG_GROUP:
                 _unseat(placement, member.identity, version)
         self._finish_removal(member, version)
 
@@ -383,15 +387,15 @@ class Roster:
         )
 
     def _fill_catalog(self, version: int) -> None:
-        """Promote the oldest non-learner seats until the catalog has five voters."""
+        """Promote the catalog's oldest eligible non-voting replicas until it has five voters."""
         catalog = self.placements[CATALOG_GROUP]
-        room = CATALOG_VOTERS_MAX - sum(1 for seat in catalog.seats if seat.voter)
+        vacancies = CATALOG_VOTERS_MAX - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
             member = self.members[seat.identity]
-            if room > 0 and not seat.voter and not member.learner and not member.leaving_since:
+            if vacancies > 0 and not seat.voter and not member.learner and not member.leaving_since:
                 seat.voter = True
                 catalog.version = version
-                room -= 1
+                vacancies -= 1
 
     # --- Invariants ---
 
@@ -408,7 +412,7 @@ class Roster:
 
 
 def _unseat(placement: Placement, identity: NodeId, version: int) -> None:
-    """Remove the seat of `identity` from `placement`, if it has one."""
+    """Remove the replica on the node `identity` from `placement`, if there is one."""
     seats = [seat for seat in placement.seats if seat.identity != identity]
     if len(seats) < len(placement.seats):
         del placement.seats[:]

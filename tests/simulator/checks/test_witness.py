@@ -196,7 +196,7 @@ def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> No
     """The session table of every replica forgets all results."""
     recording = two_writes()
     recording.commit(Put(A, b"1"), 1)
-    monkeypatch.setattr("kvorum_server.kv.session.SessionTable.judge", lambda *_: None)
+    monkeypatch.setattr("kvorum_server.kv.session.SessionTable.check_sequence", lambda *_: None)
     monkeypatch.setattr("kvorum_server.kv.session.Session.keep", lambda *_: None)
     with pytest.raises(Violation, match="a duplicate command got a different result"):
         recording.check()

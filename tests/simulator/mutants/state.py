@@ -94,7 +94,7 @@ def pin_old_segments(patch: pytest.MonkeyPatch) -> None:
 
 def keep_conflicting_limits(patch: pytest.MonkeyPatch) -> None:
     """Configured limits are used unchanged even if they are incompatible with each other."""
-    patch.setattr(limits, "kept", lambda config, bounds, nearest, largest: (config, []))
+    patch.setattr(limits, "clamp", lambda config, bounds, nearest, largest: (config, []))
 
 
 # --- Apply ---
@@ -151,7 +151,7 @@ def drop_the_sessions_at_restart(patch: pytest.MonkeyPatch) -> None:
 
 def apply_late_duplicates(patch: pytest.MonkeyPatch) -> None:
     """A duplicate that arrives after the client acknowledged the result is applied again."""
-    judge, keep = SessionTable.judge, Session.keep
+    judge, keep = SessionTable.check_sequence, Session.keep
 
     def check_leniently(
         self: SessionTable, session: Session, sequence: int, acknowledged_below: int
@@ -163,7 +163,7 @@ def apply_late_duplicates(patch: pytest.MonkeyPatch) -> None:
         if sequence >= self.acknowledged_below:
             keep(self, sequence, result)
 
-    patch.setattr(SessionTable, "judge", check_leniently)
+    patch.setattr(SessionTable, "check_sequence", check_leniently)
     patch.setattr(Session, "keep", keep_the_awaited)
 
 

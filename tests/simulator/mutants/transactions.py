@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.kv.locks import LockTable
 from kvorum_server.kv.queries import Queries
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.kv.txn import TxnExecution as Txn
@@ -56,7 +56,7 @@ def retry_read_ignoring_old_locks(patch: pytest.MonkeyPatch) -> None:
     def check_locks(self: Queries, arm: str | None, query: Query, log_time: int) -> None:
         try:
             original(self, arm, query, log_time)
-        except Refusal as refusal:
+        except Rejection as refusal:
             refusal.error.log_time = max(1, log_time - 1000)
             raise
 

@@ -23,9 +23,9 @@ def test_unwritable_directory_is_critical(tmp_path: Path) -> None:
 
 def test_clock_drift_is_not_counted_as_step() -> None:
     steps = ClockSteps(1000.0, 0.0)
-    assert steps.look(1001.1, 1.0) == 0.0
-    assert round(steps.look(400.0, 2.0)) == -602
-    assert steps.look(401.0, 3.0) == 0.0
+    assert steps.check(1001.1, 1.0) == 0.0
+    assert round(steps.check(400.0, 2.0)) == -602
+    assert steps.check(401.0, 3.0) == 0.0
     assert steps.count == 1
 
 

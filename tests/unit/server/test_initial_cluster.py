@@ -21,7 +21,7 @@ def test_whitespace_and_trailing_comma_are_ignored() -> None:
 def test_order_determines_starter_and_hash() -> None:
     one = InitialCluster.parse("a=h:1,b=h:2")
     other = InitialCluster.parse("b=h:2,a=h:1")
-    assert (one.starter, other.starter) == ("a", "b")
+    assert (one.bootstrapper, other.bootstrapper) == ("a", "b")
     assert one.hash != other.hash
 
 
@@ -32,10 +32,10 @@ def test_hash_is_stable() -> None:
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("", "it names no node"),
+        ("", "the node list is empty"),
         (" , ", "must be name=host:port"),
-        ("n1", "'n1' in it must be name=host:port"),
-        ("n1=h:1,,n2=h:2", "'' in it must be name=host:port"),
+        ("n1", "'n1' must have the form name=host:port"),
+        ("n1=h:1,,n2=h:2", "'' must have the form name=host:port"),
         ("n1=h:1,n1=h:2", "the name 'n1' appears twice"),
         ("n1=h:1,n2=h:1", "the address 'h:1' appears twice"),
         ("n 1=h:1", "'n 1' is not a valid node name"),

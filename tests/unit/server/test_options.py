@@ -127,7 +127,7 @@ def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
 
 def test_unknown_option_without_match_points_to_help() -> None:
     assert reason(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
-    assert reason(["serve"]) == "'serve' is not expected: options start with --"
+    assert reason(["serve"]) == "unexpected argument 'serve': options start with --"
 
 
 def test_flag_without_value_is_rejected() -> None:
@@ -208,10 +208,12 @@ def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
     huge.write_bytes(bytes(FILE_BYTES_MAX + 1))
     assert reason(["--config", str(huge)]) == f"--config: {huge} has more than 1 MiB"
     deep = write(tmp_path / "deep.toml", f"tick_ms = {'[' * 5000}{']' * 5000}\n")
-    assert reason(["--config", deep]) == (f"--config: {deep} is nested too deep; options are flat")
+    assert reason(["--config", deep]) == (
+        f"--config: {deep} is nested too deeply; put options at the top level"
+    )
     for line in (f"{'x.' * 30_000}x = 1", f"[{'x.' * 30_000}x]"):
         deep = write(tmp_path / "deep.toml", line)
-        assert reason(["--config", deep]).endswith("options are flat")
+        assert reason(["--config", deep]).endswith("put options at the top level")
     long = write(tmp_path / "long.toml", f"tick_ms = {'9' * 5000}\n")
     assert reason(["--config", long]).startswith(f"--config: {long} is not TOML: ")
 

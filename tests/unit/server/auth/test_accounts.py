@@ -212,7 +212,7 @@ def test_disabling_auth_invalidates_tokens(guarded: Cluster) -> None:
     with pytest.raises(InvalidToken):
         read_token(guarded.accounts, token, 1)
     guarded.do(set_token_key=SetTokenKey(key=b"l" * 32))
-    with pytest.raises(InvalidToken, match="not of this cluster"):
+    with pytest.raises(InvalidToken, match="not issued by this cluster"):
         read_token(guarded.accounts, token, 1)
 
 

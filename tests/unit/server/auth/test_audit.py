@@ -10,7 +10,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.wire.transaction_ids import text_of
-from kvorum_server.auth.auditor import ACTS_MAX, KEYS_MAX, Auditor, described, written
+from kvorum_server.auth.auditor import KEYS_MAX, RECORDS_MAX, Auditor, described, written
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.node.audit_log import WAITING_MAX, AuditLog
 from kvorum_server.storage.errors import StorageError
@@ -76,10 +76,10 @@ def test_secrets_are_not_logged() -> None:
 def test_denials_are_logged_up_to_limit() -> None:
     auditor = Auditor([], is_on=True)
     error = wire.Error(code=wire.PERMISSION_DENIED, message="no")
-    for _ in range(ACTS_MAX + 5):
+    for _ in range(RECORDS_MAX + 5):
         auditor.denied(7, Identity(2, "bob"), put(b"a"), error)
     actions = auditor.take()
-    assert len(actions) == ACTS_MAX + 1
+    assert len(actions) == RECORDS_MAX + 1
     assert actions[-1].about == {"acts": 5}
 
 

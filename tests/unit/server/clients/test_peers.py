@@ -168,7 +168,7 @@ class Node:
     def introduction(self) -> LocalNode:
         return self.myself
 
-    def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
+    def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
         return self.founds(fresh)
 
     def contacts(self, connected: int) -> list[Contact]:

@@ -9,12 +9,12 @@ from kvorum_server.discovery.members import view_of
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.records import KnownNode, ZoneView
 from kvorum_server.discovery.search import (
+    DiscoveryIncomplete,
     Found,
-    NotYet,
     belongs_to_cluster,
     find_cluster,
     find_nodes,
-    judge,
+    join_or_bootstrap,
 )
 from kvorum_server.events import PeerConnected, PeerDisconnected, Stopping
 from kvorum_server.initial_cluster import InitialCluster, discovery_name
@@ -32,21 +32,21 @@ CONFIG = Config(name="n1", discovery_srv="_kvorum._tcp.example.org")
 
 def test_new_nodes_bootstrap_in_name_order() -> None:
     text = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
-    assert judge(CONFIG, RECORDS, []) == Found(InitialCluster.parse(text))
+    assert join_or_bootstrap(CONFIG, RECORDS, []) == Found(InitialCluster.parse(text))
 
 
 def test_node_joins_running_cluster_regardless_of_records() -> None:
     members = ("10.0.0.1:7400", "10.0.0.2:7400")
     for name in ("n1", "n4"):
         config = Config(name=name, discovery_srv="_kvorum._tcp.example.org")
-        assert judge(config, RECORDS, members) == Found(members=members)
+        assert join_or_bootstrap(config, RECORDS, members) == Found(members=members)
 
 
 @pytest.mark.parametrize(
     ("name", "records", "reason"),
     [
-        ("n1", {}, "names nobody: no running cluster, and a new one begins with 3 nodes"),
-        ("n1", {"n1": "a:1"}, "names n1: no running cluster, and a new one begins with 3 nodes"),
+        ("n1", {}, "names no nodes; none of them .* needs exactly 3 nodes"),
+        ("n1", {"n1": "a:1"}, "names n1; none of them .* needs exactly 3 nodes"),
         ("n1", RECORDS | {"n4": "a:1"}, "names n1, n2, n3, n4: no running cluster"),
         ("n7", RECORDS, "names n1, n2, n3, but not n7"),
         ("n1", dict.fromkeys(RECORDS, "a:1"), "which cannot form a cluster: the address 'a:1'"),
@@ -56,8 +56,8 @@ def test_incomplete_records_do_not_bootstrap(
     name: str, records: dict[str, str], reason: str
 ) -> None:
     config = Config(name=name, discovery_srv="_kvorum._tcp.example.org")
-    with pytest.raises(NotYet, match=reason):
-        judge(config, records, [])
+    with pytest.raises(DiscoveryIncomplete, match=reason):
+        join_or_bootstrap(config, records, [])
 
 
 def test_invalid_discovery_name_is_rejected() -> None:
@@ -119,9 +119,11 @@ async def test_unresolved_targets_stay_host_names() -> None:
     await server.start()
     found = await find_nodes(f"srv://127.0.0.1:{port}/_kvorum._tcp.kvorum.test")
     assert found == {"kvorum-0": "kvorum-0.example.org:7400", "n2": "[::1]:7401"}
-    with pytest.raises(NotYet, match="does not exist"):
+    with pytest.raises(DiscoveryIncomplete, match="does not exist"):
         await find_nodes(f"srv://127.0.0.1:{port}/_other._tcp.kvorum.test")
-    with pytest.raises(NotYet, match="cannot be looked up: the DNS server returned REFUSED"):
+    with pytest.raises(
+        DiscoveryIncomplete, match="cannot be looked up: the DNS server returned REFUSED"
+    ):
         await find_nodes(f"srv://127.0.0.1:{port}/_kvorum._tcp.example.org")
     server.close()
 

@@ -17,7 +17,7 @@ from kvorum_server.discovery.answers import (
     QUERY_BYTES_MAX,
     UDP_BYTES_MAX,
     DnsResponder,
-    MalformedQuestion,
+    MalformedQuery,
 )
 from kvorum_server.discovery.records import KnownNode, ZoneView
 
@@ -187,7 +187,7 @@ def test_invalid_query_is_malformed() -> None:
     two = dns.message.make_query(ZONE, "A")
     two.question = two.question * 2
     for wire in (b"", query.to_wire()[:-1], query.to_wire() + b"x", response, long, two.to_wire()):
-        with pytest.raises(MalformedQuestion):
+        with pytest.raises(MalformedQuery):
             answers.answer(wire, TRIO)
 
 
@@ -200,7 +200,7 @@ def check(wire: bytes, view: ZoneView | None) -> None:
     try:
         answer = SHARED.answer(wire, view)
         shortest = SHARED.point_to_tcp(wire)
-    except MalformedQuestion:
+    except MalformedQuery:
         return
     assert len(answer) <= UDP_BYTES_MAX
     assert len(shortest) <= max(len(wire), 512)

@@ -13,19 +13,19 @@ SOURCES = st.sampled_from([f"10.0.{network}.{host}" for network in range(5) for 
 def test_total_limit_resets_every_second() -> None:
     limit = RateLimit(total_max=5, network_max=5)
     for second in (3, 4, 9):
-        verdicts = [limit.judge(f"10.0.{n}.1", second + n / 10) for n in range(8)]
+        verdicts = [limit.admit(f"10.0.{n}.1", second + n / 10) for n in range(8)]
         assert verdicts == [RateDecision.ANSWER] * 5 + [RateDecision.DROP] * 3
 
 
 def test_network_over_limit_does_not_affect_others() -> None:
     limit = RateLimit(total_max=100, network_max=10)
-    verdicts = Counter(limit.judge(f"10.0.0.{n % 250}", 1.0) for n in range(50))
+    verdicts = Counter(limit.admit(f"10.0.0.{n % 250}", 1.0) for n in range(50))
     assert verdicts == {
         RateDecision.ANSWER: 10,
         RateDecision.DROP: 20,
         RateDecision.POINT_TO_TCP: 20,
     }
-    assert limit.judge("10.0.1.1", 1.0) is RateDecision.ANSWER
+    assert limit.admit("10.0.1.1", 1.0) is RateDecision.ANSWER
 
 
 def test_addresses_of_one_network_count_together() -> None:
@@ -38,7 +38,7 @@ def test_addresses_of_one_network_count_together() -> None:
 @given(st.lists(SOURCES, max_size=200), st.integers(1, 50), st.integers(1, 20))
 def test_limits_are_never_exceeded(sources: list[str], total_max: int, network_max: int) -> None:
     limit = RateLimit(total_max=total_max, network_max=network_max)
-    verdicts = [(network_of(source), limit.judge(source, 5.5)) for source in sources]
+    verdicts = [(network_of(source), limit.admit(source, 5.5)) for source in sources]
     assert sum(verdict is not RateDecision.DROP for _, verdict in verdicts) <= total_max
     answered = Counter(network for network, verdict in verdicts if verdict is RateDecision.ANSWER)
     assert all(count <= network_max for count in answered.values())

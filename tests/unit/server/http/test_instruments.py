@@ -23,7 +23,7 @@ def test_requests_are_counted_by_operation_and_outcome() -> None:
         ("get", 1, 0),
     }
     instruments = Instruments()
-    instruments.turned(Effects(served=served, refusals={wire.MALFORMED: 1}), 99.0, 99.5)
+    instruments.record_turn(Effects(served=served, refusals={wire.MALFORMED: 1}), 99.0, 99.5)
     assert dict(instruments.outcomes) == {
         ("put", "ok"): 2,
         ("increment", "refused"): 1,
@@ -84,7 +84,7 @@ def test_slow_requests_are_logged_with_rate_limit() -> None:
     query = wire.Query(range=wire.Range(key=b"orders/"))
     quick = Served(GROUP, "range", 9.8, 9.8, 0.0, 9.9, query, 1)
     late = Served(GROUP, "range", 8.0, 8.0, 0.0, 9.0, query, 3)
-    slow.look([quick, *[late] * 9], 10.0)
+    slow.check([quick, *[late] * 9], 10.0)
     assert len(log.lines) == 5
     assert log.lines[0] == {
         "event": "slow request",
@@ -96,10 +96,10 @@ def test_slow_requests_are_logged_with_rate_limit() -> None:
         "peers_ms": 1000.0,
         "read_ms": 1000.0,
     }
-    slow.look([late], 11.0)
+    slow.check([late], 11.0)
     assert log.lines[-1]["untold"] == 4
     silent = Lines()
-    SlowRequests(0.0, silent).look([late], 100.0)
+    SlowRequests(0.0, silent).check([late], 100.0)
     assert silent.lines == []
 
 
@@ -109,26 +109,26 @@ def test_elections_and_new_leaders_are_counted() -> None:
 
     instruments = Instruments()
     changes = [role(Role.CANDIDATE, 0), role(Role.LEADER, 1), role(Role.FOLLOWER, 0)]
-    instruments.turned(Effects(transitions=[*changes, role(Role.FOLLOWER, 1)]), 0.0, 0.0)
+    instruments.record_turn(Effects(transitions=[*changes, role(Role.FOLLOWER, 1)]), 0.0, 0.0)
     assert (instruments.campaigns, instruments.leader_changes) == (1, 1)
-    instruments.turned(Effects(transitions=[role(Role.FOLLOWER, 2)]), 0.0, 0.0)
+    instruments.record_turn(Effects(transitions=[role(Role.FOLLOWER, 2)]), 0.0, 0.0)
     assert instruments.leader_changes == 2
 
 
 def test_activity_is_kept_for_limited_number_of_intervals() -> None:
     instruments = Instruments()
     served = Served(GROUP, "put", 0.0, 0.0, 0.0, 0.0, wire.Submission(), 100)
-    instruments.turned(Effects(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)
+    instruments.record_turn(Effects(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)
     activity = ActivityLog(instruments, now=100.0)
-    instruments.turned(Effects(served=[served], refusals={wire.BUSY: 5}), 0.0, 0.004)
-    activity.look(100.0 + INTERVAL_SECONDS / 2)
+    instruments.record_turn(Effects(served=[served], refusals={wire.BUSY: 5}), 0.0, 0.004)
+    activity.update(100.0 + INTERVAL_SECONDS / 2)
     assert activity.recent(103.0) == []
-    activity.look(100.0 + INTERVAL_SECONDS)
+    activity.update(100.0 + INTERVAL_SECONDS)
     (interval,) = activity.recent(101.0 + INTERVAL_SECONDS)
     assert (interval.answered, interval.refused, interval.ended_seconds_ago) == (100, 5, 1.0)
     assert 2.5 < interval.median_ms < interval.slow_ms <= 5.0, "the bucket is from 2.5 to 5 ms"
     for number in range(2, 2 * INTERVALS):
-        activity.look(100.0 + number * INTERVAL_SECONDS)
+        activity.update(100.0 + number * INTERVAL_SECONDS)
     recent = activity.recent(1e6)
     assert len(recent) == INTERVALS
     assert recent[-1].answered == 0

@@ -3,8 +3,8 @@
 import pytest
 from aiohttp import web
 
-from kvorum_server.http.answers import refuse
-from kvorum_server.http.origins import flaw_in
+from kvorum_server.http.answers import raise_http_error
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ from kvorum_server.http.origins import flaw_in
     ],
 )
 def test_own_host_and_origin_are_accepted(host: str, origin: str) -> None:
-    assert flaw_in(host, origin, ["DB1.example.org"]) == ""
+    check_origin(host, origin, ["DB1.example.org"])
 
 
 @pytest.mark.parametrize(
@@ -35,10 +35,11 @@ def test_own_host_and_origin_are_accepted(host: str, origin: str) -> None:
     ],
 )
 def test_foreign_host_or_origin_is_rejected(host: str, origin: str) -> None:
-    assert flaw_in(host, origin, ["db1.example.org"])
+    with pytest.raises(ForbiddenOrigin):
+        check_origin(host, origin, ["db1.example.org"])
 
 
 def test_rejection_has_json_reason() -> None:
     with pytest.raises(web.HTTPForbidden) as rejection:
-        refuse(403, 'no "right"')
+        raise_http_error(403, 'no "right"')
     assert rejection.value.text == '{"error": "no \\"right\\""}'

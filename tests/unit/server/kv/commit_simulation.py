@@ -230,7 +230,7 @@ class CommitSimulation:
                 if command is not None:
                     harness.do(command)
 
-            self.messages.append(Message(deferred.group, deferred.question, conclude, once=False))
+            self.messages.append(Message(deferred.group, deferred.command, conclude, once=False))
 
     # --- The client ---
 

@@ -21,7 +21,7 @@ from kvorum_proto.wire.backup_file import BackupItem, BackupLease, ItemsBlock, L
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import (
     GroupView,
-    contradiction,
+    items_error,
     restored_items,
     restored_leases,
     restored_meta,
@@ -181,19 +181,19 @@ def test_old_session_is_unknown_and_its_id_is_not_reused() -> None:
     ("item", "reason"),
     [
         (BackupItem(b"b", b"", 2, 2, 1, 0), None),
-        (BackupItem(b"a", b"", 2, 2, 1, 0), "does not follow"),
-        (BackupItem(b"", b"", 2, 2, 1, 0), "does not follow"),
-        (BackupItem(b"b", b"", 2, 10, 1, 0), "its group is at 9"),
-        (BackupItem(b"b", b"", 3, 2, 1, 0), "before it was created"),
-        (BackupItem(b"b", b"", 0, 2, 1, 0), "before it was created"),
-        (BackupItem(b"b", b"", 2, 2, 0, 0), "or not at all"),
-        (BackupItem(b"b", b"", 2, 2, 1 << 62, 0), "or not at all"),
+        (BackupItem(b"a", b"", 2, 2, 1, 0), "the keys are out of order"),
+        (BackupItem(b"", b"", 2, 2, 1, 0), "the keys are out of order"),
+        (BackupItem(b"b", b"", 2, 10, 1, 0), "its group is only at revision 9"),
+        (BackupItem(b"b", b"", 3, 2, 1, 0), "has invalid metadata"),
+        (BackupItem(b"b", b"", 0, 2, 1, 0), "has invalid metadata"),
+        (BackupItem(b"b", b"", 2, 2, 0, 0), "has invalid metadata"),
+        (BackupItem(b"b", b"", 2, 2, 1 << 62, 0), "has invalid metadata"),
         (BackupItem(b"b", b"", 2, 2, 1, 5), None),
-        (BackupItem(b"b", b"", 2, 2, 1, 6), "has lease 6, which its group has not"),
+        (BackupItem(b"b", b"", 2, 2, 1, 6), "lease 6, which is not in the backup"),
     ],
 )
 def test_invalid_items_are_detected(item: BackupItem, reason: str | None) -> None:
-    found = contradiction(BackupGroup(group=1, revision=9), {5}, b"a", [item])
+    found = items_error(BackupGroup(group=1, revision=9), {5}, b"a", [item])
     assert found is None if reason is None else reason in str(found)
 
 

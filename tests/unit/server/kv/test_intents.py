@@ -13,7 +13,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.config import Config
 from kvorum_server.kv.intents import Intents
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.scan import Budget
 from tests.unit.server.kv.kv_harness import Harness
 
@@ -41,6 +41,6 @@ def test_increment_becomes_put_that_keeps_lease(harness: Harness) -> None:
 
 def test_changed_read_is_a_conflict(harness: Harness) -> None:
     part = TransactionPart(reads=[KeyRead(key=b"count", mod_revision=1)])
-    with pytest.raises(Refusal) as refused:
+    with pytest.raises(Rejection) as refused:
         intents_of(harness).validate(part, Budget(Config()))
     assert refused.value.error.code == CONFLICT

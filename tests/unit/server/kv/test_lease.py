@@ -4,8 +4,8 @@ import pytest
 
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.config import Config
-from kvorum_server.kv.lease import HEAP_SLACK, LOOKS_MAX, LeaseTable
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.lease import HEAP_POPS_MAX, HEAP_SLACK, LeaseTable
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.rows import LEASE_ID
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
@@ -118,15 +118,15 @@ def test_heap_does_not_grow_with_short_lived_leases() -> None:
 def test_a_new_leader_catches_up_with_renewals_in_bounded_steps() -> None:
     table = Table()
     leases = table.begin(0)
-    for identity in range(1, 2 * LOOKS_MAX):
+    for identity in range(1, 2 * HEAP_POPS_MAX):
         leases.grant(identity, 100)
-    leases.grant(2 * LOOKS_MAX, 101)
+    leases.grant(2 * HEAP_POPS_MAX, 101)
     leases.finish_entry()
     table.begin(50)
-    for identity in range(1, 2 * LOOKS_MAX):
+    for identity in range(1, 2 * HEAP_POPS_MAX):
         leases.renew(identity)
     leases.finish_entry()
-    assert [leases.due(120) for _ in range(3)] == [[], [2 * LOOKS_MAX], [2 * LOOKS_MAX]]
+    assert [leases.due(120) for _ in range(3)] == [[], [2 * HEAP_POPS_MAX], [2 * HEAP_POPS_MAX]]
 
 
 def test_rollback_undoes_all_lease_changes() -> None:
@@ -161,10 +161,10 @@ def test_rejections_have_specific_error_codes() -> None:
         (lambda: leases.check_key(1, 0), ErrorCode.LIMIT_EXCEEDED),
         (lambda: leases.check_key(private, 1), ErrorCode.INVALID_REQUEST),
     ):
-        with pytest.raises(Refusal) as rejection:
+        with pytest.raises(Rejection) as rejection:
             refused()
         assert rejection.value.error.code == code
     leases.check_key(1, 1)
     leases.end(1)
-    with pytest.raises(Refusal, match="lease 1 is ending"):
+    with pytest.raises(Rejection, match="lease 1 is ending"):
         leases.check_key(1, 1)

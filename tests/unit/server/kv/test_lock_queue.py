@@ -212,7 +212,7 @@ def test_backup_overtakes_reservations_and_is_not_dropped_while_reserved(partiti
     assert not partition.code(prepare("backup", everything, participants=[GROUP, ELSEWHERE]))
     assert not list(partition.machine.deferred_requests(partition.stamp + 2900, ()))
     (drop,) = partition.machine.deferred_requests(partition.stamp + 3100, ())
-    assert drop.question.HasField("drop")
+    assert drop.command.HasField("drop")
 
 
 def test_full_queue_rejects_reservations_until_entries_expire(partition):

@@ -24,7 +24,7 @@ from kvorum_proto.command_pb2 import (
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.operations import INTEGER_MAX, INTEGER_MIN
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.txn import COMPLETE_GETS_LEVEL, Path
 from kvorum_server.state_machine import CATALOG_COMMANDS
@@ -438,5 +438,5 @@ def test_meta_row_of_wrong_size_is_corruption() -> None:
 
 
 def test_a_refusal_carries_its_result() -> None:
-    rejection = Refusal(ErrorCode.COMPACTED, "gone", oldest_revision=7)
+    rejection = Rejection(ErrorCode.COMPACTED, "gone", oldest_revision=7)
     assert rejection.result().error.oldest_revision == 7

@@ -155,7 +155,7 @@ def test_dangling_history_pointer_is_corruption() -> None:
     harness.put(b"a", b"1")
     harness.put(b"a", b"2")
     harness.engine.write({key: None for key, _ in table(harness, Table.EVENT)})
-    with pytest.raises(DamagedRows, match="no event row holds revision 2"):
+    with pytest.raises(DamagedRows, match="revision 2, but its event row is missing"):
         History(SPACE).version_at(harness.engine, b"a", 2)
 
 

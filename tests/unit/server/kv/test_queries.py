@@ -18,7 +18,7 @@ from kvorum_proto.wire.tokens import TokenRange
 from kvorum_server.config import Config
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.queries import Queries
-from kvorum_server.kv.refusal import Refusal
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from tests.unit.server.kv.kv_harness import Harness
@@ -60,7 +60,7 @@ def test_no_page_is_longer_than_the_limit_of_the_node() -> None:
 def test_unsupported_query_is_rejected() -> None:
     harness = Harness()
     queries: Queries = harness.machine._queries
-    with pytest.raises(Refusal) as rejection:
+    with pytest.raises(Rejection) as rejection:
         queries.answer(Query(), 0)
     assert rejection.value.error.code == ErrorCode.MALFORMED
 

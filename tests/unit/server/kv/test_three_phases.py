@@ -45,7 +45,7 @@ class Groups:
             for harness in self.groups.values():
                 harness.stamp += CONFIG.transaction_patience_ms
                 for deferred in list(harness.machine.deferred_requests(harness.stamp, ())):
-                    command = deferred.conclude(self.groups[deferred.group].do(deferred.question))
+                    command = deferred.conclude(self.groups[deferred.group].do(deferred.command))
                     if command is not None:
                         harness.do(command)
         for harness in self.groups.values():

@@ -93,7 +93,7 @@ def run_group_requests(sender: Harness, receiver: Harness, log_time: int) -> int
     deferred_requests = list(sender.machine.deferred_requests(log_time, ()))
     for deferred in deferred_requests:
         assert deferred.group == receiver.group
-        conclusion = deferred.conclude(receiver.do(deferred.question))
+        conclusion = deferred.conclude(receiver.do(deferred.command))
         if conclusion is not None:
             sender.do(conclusion)
     return len(deferred_requests)

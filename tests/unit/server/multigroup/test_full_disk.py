@@ -169,7 +169,7 @@ def test_disk_full_alarms_are_raised_and_cleared() -> None:
         follower.free_bytes = 0
     cluster.tick(4)
     assert alarms(leader.manager, joins=False) == [
-        "group 1 refuses writes: no quorum of its disks has room"
+        "group 1 refuses writes: too few of its nodes have free disk space for a quorum"
     ]
     (alarm,) = alarms(followers[0].manager, joins=False)
     assert alarm == "disk full: writes are refused until space is free"

@@ -67,13 +67,13 @@ def test_valid_write_quorum_is_accepted() -> None:
             CONFIG,
             InitialCluster.parse("n1=h1:7400"),
             "n1",
-            "the data in data, which began as n1=h1:7400,n2=h2:7400,n3=h3:7400; name these nodes",
+            "data, whose cluster was created with n1=h1:7400,n2=h2:7400,n3=h3:7400; list",
         ),
         (
             config_with(consensus="raft"),
             THREE,
             "n1",
-            "consensus is raft, but the cluster of data has paxos, which cannot be changed; leave",
+            "consensus is raft, but the cluster of data has paxos, which cannot be changed; omit",
         ),
         (
             config_with(write_quorum=2),
@@ -111,5 +111,5 @@ def test_listen_host_different_from_advertised_host_warns(
     listen: str, address: str, is_odd: bool
 ) -> None:
     warning = address_warning(config_with(listen=listen), address)
-    assert (f"start it with --advertise {listen}" in warning) is is_odd
+    assert (f"start it with --advertise {listen}" in (warning or "")) is is_odd
     assert bool(warning) is is_odd

@@ -17,12 +17,12 @@ def test_node_with_leader_stays_ready_during_failover() -> None:
     second = cluster.machines[1]
     health = Health(second.manager, lambda: False)
     assert failing(health) == ["leader"], "no check has run yet"
-    assert health.look(100.0)
+    assert health.update(100.0)
     for replica in second.manager.replicas.values():
         replica.consensus.leader = 1  # like a learner, which never campaigns
         replica.consensus.elapsed = CONFIG.election_ticks_max + 1
-    assert health.look(100.0 + ELECTION_SECONDS)
-    assert not health.look(101.0 + GRACE_SECONDS)
+    assert health.update(100.0 + ELECTION_SECONDS)
+    assert not health.update(101.0 + GRACE_SECONDS)
     assert failing(health) == ["leader"]
 
 
@@ -30,7 +30,7 @@ def test_full_disk_lost_state_and_shutdown_fail_readiness() -> None:
     cluster = trio()
     machine = cluster.machines[1]
     health = Health(machine.manager, lambda: False)
-    health.look(0.0)
+    health.update(0.0)
     machine.free_bytes = 0
     machine.tick()
     assert failing(health) == ["disk"]
@@ -44,16 +44,16 @@ def test_full_disk_lost_state_and_shutdown_fail_readiness() -> None:
 def test_new_replica_without_state_is_not_ready() -> None:
     machine = trio().machines[1]
     health = Health(machine.manager, lambda: False)
-    assert health.look(0.0)
+    assert health.update(0.0)
     machine.manager.replicas[GROUP].applied = (0, 0)
     (state,) = (check for check in health.checks() if check.failure)
-    assert (state.name, state.failure) == ("state", f"group {GROUP} waits for its state")
+    assert (state.name, state.failure) == ("state", f"group {GROUP} has not received its data yet")
 
 
 def test_node_without_cluster_reports_reason() -> None:
     manager = Machine(1).manager
     assert "other initial nodes" in Health(manager, lambda: False).checks()[0].failure
-    assert "let in" in Health(manager, lambda: True).checks()[0].failure
+    assert "kvorum member add" in Health(manager, lambda: True).checks()[0].failure
 
 
 def test_report_has_status_code_and_reason() -> None:

@@ -1,11 +1,11 @@
 """Log warnings about groups without a leader."""
 
-from kvorum_server.node.leaderless import PATIENCE_TIMEOUTS, REPEAT_SECONDS, LeaderlessGroups
+from kvorum_server.node.leaderless import GRACE_TIMEOUTS, REPEAT_SECONDS, LeaderlessGroups
 from kvorum_server.types import CATALOG_GROUP, GroupId
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, trio
 from tests.unit.server.peers.test_peer_streams import Node
 
-PATIENCE_SECONDS = PATIENCE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_ms / 1000
+PATIENCE_SECONDS = GRACE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_ms / 1000
 
 
 class Log:
@@ -41,7 +41,7 @@ class Watched:
         self.log.lines = []
         end = self.now + seconds
         while self.now < end:
-            self._leaderless.look(self.now)
+            self._leaderless.check(self.now)
             self.now += PATIENCE_SECONDS / 4
         return self.log.lines
 

@@ -12,7 +12,7 @@ from kvorum_proto.wire.stream import MESSAGE_BYTES_MAX
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.kv.rows import LEASE_ROW
-from kvorum_server.node.limits import AT_LEAST, AT_MOST, that_work
+from kvorum_server.node.limits import AT_LEAST, AT_MOST, make_consistent
 from kvorum_server.options import flag_of, load, unit_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX, encode_packets
 from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
@@ -38,13 +38,13 @@ configs = st.fixed_dictionaries({}, optional={name: st.integers(1, 1 << 31) for 
 
 
 def test_default_limits_need_no_adjustment() -> None:
-    assert that_work(Config()) == (Config(), [])
+    assert make_consistent(Config()) == (Config(), [])
 
 
 @given(configs)
 def test_adjustment_is_idempotent(options: dict[str, int]) -> None:
-    config, notes = that_work(Config(**options))  # type: ignore[arg-type]
-    assert that_work(config) == (config, [])
+    config, notes = make_consistent(Config(**options))  # type: ignore[arg-type]
+    assert make_consistent(config) == (config, [])
     changed = {
         name
         for name in NAMES
@@ -54,10 +54,11 @@ def test_adjustment_is_idempotent(options: dict[str, int]) -> None:
 
 
 def test_each_adjustment_is_reported_with_reason() -> None:
-    _, notes = that_work(Config(log_bytes_max=MIB, append_bytes_max=64 * MIB))
+    _, notes = make_consistent(Config(log_bytes_max=MIB, append_bytes_max=64 * MIB))
     assert notes == [
-        "append_bytes_max is 64MiB, 15296KiB is used: more does not fit in a peer frame",
-        "log_bytes_max is 1MiB, 2112KiB is used: "
+        "append_bytes_max is 64MiB; using 15296KiB instead, "
+        "because a larger message does not fit in a peer frame",
+        "log_bytes_max is 1MiB; using 2112KiB instead, because "
         "an entry may be as large as entry_bytes_max and request_bytes_max",
     ]
 
@@ -74,7 +75,7 @@ def frame_behind_others(message: Message) -> int:
 
 @pytest.mark.parametrize("payload_bytes", [0, 1000, MIB])
 def test_the_largest_append_fits_into_a_frame(payload_bytes: int) -> None:
-    config, _ = that_work(Config(append_bytes_max=HUGE, entry_bytes_max=HUGE))
+    config, _ = make_consistent(Config(append_bytes_max=HUGE, entry_bytes_max=HUGE))
     count = config.append_bytes_max // (payload_bytes + ENTRY_OVERHEAD_BYTES)
     entries = tuple(
         Entry(LATE - count + place, LATE, EntryKind.COMMANDS, LATE, 1, bytes(payload_bytes))
@@ -88,7 +89,7 @@ def test_the_largest_append_fits_into_a_frame(payload_bytes: int) -> None:
 
 def test_the_largest_chunks_fit_into_a_frame() -> None:
     """Cover many minimal rows, and one session row of the maximum size."""
-    config, _ = that_work(Config(snapshot_chunk_bytes=HUGE, session_bytes_max=HUGE))
+    config, _ = make_consistent(Config(snapshot_chunk_bytes=HUGE, session_bytes_max=HUGE))
     meta = SnapshotMeta(LATE, LATE, LATE, Configuration.initial((LATE, LATE - 1, LATE - 2)))
     key_bytes = 12
     small: Row = (bytes(key_bytes), b"")
@@ -100,7 +101,7 @@ def test_the_largest_chunks_fit_into_a_frame() -> None:
 
 
 def test_the_largest_request_fits_into_a_frame() -> None:
-    config, _ = that_work(Config(request_bytes_max=HUGE))
+    config, _ = make_consistent(Config(request_bytes_max=HUGE))
     proposal = Proposal(group=2**32 - 1, ids=[LATE], commands=bytes(config.request_bytes_max))
     assert ClientFrame(proposals=[proposal]).ByteSize() + FRAME_BYTES_MAX <= MESSAGE_BYTES_MAX
 
@@ -112,7 +113,7 @@ def config_with_maximum(*names: str) -> Config:
     """Return the effective configuration when the named options have their largest values."""
     suffixes = {"bytes": "GiB", "ms": "h"}
     flags = [f"{flag_of(name)}={'9' * 18}{suffixes.get(unit_of(name), '')}" for name in names]
-    config, _ = that_work(load(flags, {}))
+    config, _ = make_consistent(load(flags, {}))
     return config
 
 
@@ -136,7 +137,7 @@ def test_longest_lease_expiry_fits_into_its_row() -> None:
 @given(st.integers(1, 2**70), st.integers(1, 2**40), st.integers(1, 2**40))
 def test_the_election_timeout_fits_into_the_status(tick_ms: int, beat: int, more: int) -> None:
     ticks = 2 * beat + more
-    config, _ = that_work(
+    config, _ = make_consistent(
         Config(
             tick_ms=tick_ms,
             heartbeat_ticks=beat,
@@ -145,7 +146,7 @@ def test_the_election_timeout_fits_into_the_status(tick_ms: int, beat: int, more
         )
     )
     assert StatusResponse(election_timeout_ms=config.election_timeout_ms).election_timeout_ms
-    assert that_work(config) == (config, [])
+    assert make_consistent(config) == (config, [])
 
 
 @pytest.mark.parametrize("name", ["segment_bytes", "memtable_bytes", "block_cache_bytes"])

@@ -306,11 +306,11 @@ def test_incomplete_restore_uses_staging_directory(
             {"groups": (BackupGroup(group=0, revision=11),)},
             "group 0, which its header does not list",
         ),
-        ({"groups": (BackupGroup(group=1, revision=5),)}, "its group is at 5"),
-        ({"groups": (BackupGroup(group=1, revision=-5),)}, "cannot be at revision -5"),
-        ({"groups": (BackupGroup(group=1, revision=9, index=1 << 63),)}, "cannot be at"),
-        ({"items": ITEMS[::-1]}, "does not follow"),
-        ({"items": [*ITEMS[:3], *ITEMS[:3]]}, "does not follow"),
+        ({"groups": (BackupGroup(group=1, revision=5),)}, "its group is only at revision 5"),
+        ({"groups": (BackupGroup(group=1, revision=-5),)}, "invalid position: revision -5"),
+        ({"groups": (BackupGroup(group=1, revision=9, index=1 << 63),)}, "has an invalid position"),
+        ({"items": ITEMS[::-1]}, "the keys are out of order"),
+        ({"items": [*ITEMS[:3], *ITEMS[:3]]}, "the keys are out of order"),
     ],
 )
 def test_inconsistent_backup_leaves_nothing_behind(
@@ -372,9 +372,9 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("leases", "reason"),
     [
-        ([], "has lease 5, which its group has not"),
-        ([BackupLease(5, 0, False, False)], "with a ttl of 0 ms"),
-        ([BackupLease(5, 9, False, False), BackupLease(4, 9, False, False)], "cannot follow"),
+        ([], "lease 5, which is not in the backup"),
+        ([BackupLease(5, 0, False, False)], "an invalid ttl of 0 ms"),
+        ([BackupLease(5, 9, False, False), BackupLease(4, 9, False, False)], "are out of order"),
     ],
 )
 def test_invalid_leases_are_rejected(

@@ -60,7 +60,7 @@ class Node:
     def contacts(self, connected: int) -> Sequence[Contact]:
         return self.others
 
-    def found(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
+    def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
         return None
 
 

@@ -4,7 +4,7 @@ from collections import Counter
 
 from kvorum_proto.command_pb2 import AddMember, DrainMember, GroupReport, JoinMember, PlaceGroup
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
-from kvorum_server.placement.planner import aims_of, next_changes, ring_nodes
+from kvorum_server.placement.planner import next_changes, ring_nodes, target_nodes
 from kvorum_server.placement.roster import Roster
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
@@ -41,7 +41,7 @@ class PlannedCluster:
         """Return the changes that the catalog leader would propose now."""
         connected = set(self.roster.members) - self.away
         nodes = ring_nodes(self.roster, replicas=REPLICAS, able=connected, lost=self.lost)
-        aims = aims_of(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
+        aims = target_nodes(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
         return next_changes(self.roster, aims, nodes, connected=connected, moves_max=MOVES_MAX)
 
     def follow(self, group: GroupId) -> bool:

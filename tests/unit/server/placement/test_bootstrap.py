@@ -13,7 +13,7 @@ from kvorum_server.config import Config, ConfigError
 from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.placement.bootstrap import (
     CATALOG_VOTERS_MAX,
-    flaw_in,
+    bootstrap_error,
     ignored_settings,
     initial_configurations,
     make_bootstrap,
@@ -77,9 +77,9 @@ def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> 
     ("change", "reason"),
     [
         ({}, ""),
-        ({"replicas": 0}, "it names 3 nodes for 0 replicas of 1 partitions"),
-        ({"replicas": 4}, "it names 3 nodes for 4 replicas"),
-        ({"partitions": 0}, "replicas of 0 partitions"),
+        ({"replicas": 0}, "3 nodes, 0 replicas and 1 partitions"),
+        ({"replicas": 4}, "3 nodes, 4 replicas"),
+        ({"partitions": 0}, "replicas and 0 partitions"),
         ({"protocol": "gossip"}, "protocol is 'gossip'"),
         ({"write_quorum": 2}, "a write quorum of 2 needs --consensus paxos"),
     ],
@@ -88,10 +88,10 @@ def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: st
     made = bootstrapped(3)
     for name, value in change.items():
         setattr(made, name, value)
-    assert reason in (flaw_in(made, ["raft"]) or "")
-    assert bool(flaw_in(made, ["raft"])) == bool(reason)
+    assert reason in (bootstrap_error(made, ["raft"]) or "")
+    assert bool(bootstrap_error(made, ["raft"])) == bool(reason)
     made.members[1].identity = made.members[0].identity
-    assert flaw_in(made, ["raft"]) == "two of its nodes have the same identity"
+    assert bootstrap_error(made, ["raft"]) == "two of its nodes have the same identity"
 
 
 def test_more_replicas_than_nodes_are_rejected() -> None:
@@ -146,7 +146,7 @@ def test_oversized_session_window_is_clamped() -> None:
     bootstrap = Bootstrap(settings={"session_window": 2**32})
     assert with_cluster_settings(Config(), bootstrap).session_window == 2**32 - 1
     (line,) = ignored_settings(Config(), bootstrap)
-    assert "session_window of 4294967296, 4294967295 is used" in line
+    assert "session_window of 4294967296, which is above the maximum; using 4294967295" in line
 
 
 def test_too_many_partitions_are_rejected() -> None:

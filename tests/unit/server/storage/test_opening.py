@@ -11,7 +11,7 @@ import pytest
 from kvorum_server.config import Config
 from kvorum_server.events import Appended, Bootstrapped, Ticked
 from kvorum_server.node import state_opening
-from kvorum_server.node.state_opening import is_state_damage, leave_note, open_state
+from kvorum_server.node.state_opening import is_state_damage, open_state, record_corruption
 from kvorum_server.storage.data_directory import open_log, recorded_corruption
 from kvorum_server.storage.errors import (
     DirectoryUnusable,
@@ -94,14 +94,14 @@ def test_healthy_state_is_not_quarantined(tmp_path: Path) -> None:
 
 def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
-    leave_note(directory.config, CORRUPTION)
+    record_corruption(directory.config, CORRUPTION)
     engine = directory.open()
     assert directory.moved == [tmp_path / "quarantine-state-1"]
     note = (tmp_path / "quarantine-state-1/damage.txt").read_text()
     assert "it was found damaged: cannot read the state in /data/state: Corruption" in note
     assert list(tmp_path.glob("quarantine-state-1/*.sst")), "the old files are kept"
     engine.close()
-    leave_note(directory.config, CORRUPTION)
+    record_corruption(directory.config, CORRUPTION)
     directory.open().close()
     assert directory.moved[1:] == [tmp_path / "quarantine-state-2"]
 
@@ -130,7 +130,7 @@ def test_a_crash_leaves_no_state_directory_that_is_empty(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     directory = Directory(tmp_path)
-    leave_note(directory.config, CORRUPTION)
+    record_corruption(directory.config, CORRUPTION)
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
@@ -156,7 +156,7 @@ def test_corrupt_state_on_separate_mount_is_quarantined_in_place(
 
     monkeypatch.setattr(os, "rename", mounted)
     for number in (1, 2):
-        leave_note(directory.config, CORRUPTION)
+        record_corruption(directory.config, CORRUPTION)
         directory.open().close()
         assert directory.moved[-1] == state / f"quarantine-state-{number}"
         assert "Corruption" in (directory.moved[-1] / "damage.txt").read_text()
@@ -201,7 +201,7 @@ def test_permission_error_is_reported_as_unusable_directory(
 
 def test_disk_failure_is_not_corruption(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
-    leave_note(directory.config, DiskFailure("sync", "Input/output error"))
+    record_corruption(directory.config, DiskFailure("sync", "Input/output error"))
     assert recorded_corruption(tmp_path) == ""
     running = directory.open()
     with pytest.raises(StorageError, match="in use"):

@@ -340,9 +340,9 @@ def test_no_space_for_first_segment_leaves_no_files() -> None:
         (EntriesAppended(9, 1, entries(6, 6).entries), "group 9 has no replica 1"),
         (entries(7, 7), "entry 7 follows entry 5"),
         (entries(3, 3), "entry 3 would overwrite an entry covered by the checkpoint at entry 3"),
-        (HardStateChanged(1, 1, HardState(1, 1, 3)), "cannot follow"),
+        (HardStateChanged(1, 1, HardState(1, 1, 3)), "the term or commit index decreases"),
         (HardStateChanged(1, 1, HardState(2, 3, 3)), "the vote in term 2 changes from replica 1"),
-        (HardStateChanged(1, 1, HardState(3, 3, 1)), "cannot follow"),
+        (HardStateChanged(1, 1, HardState(3, 3, 1)), "the term or commit index decreases"),
         (CheckpointTaken(((1, 6),)), "group 1 at entry 6 is beyond the last entry 5"),
         (LogCut(1, 1, 4, 1, 1, MEMBERS), "up to entry 4, which is not between"),
         (

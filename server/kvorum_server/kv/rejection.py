@@ -1,6 +1,6 @@
 """Expected errors of commands and queries.
 
-A refusal is an ordinary result: it depends only on replicated state, is stored in the session and
+A rejection is an ordinary result: it depends only on replicated state, is stored in the session and
 is sent to the client. Inside the state machine it is an exception, so that a txn can abort in any
 operation; ``machine`` converts it to a Result. Any other exception is a bug and stops the node.
 
@@ -12,7 +12,7 @@ from kvorum_proto.command_pb2 import Error, ErrorCode, Result
 from kvorum_proto.wire.tokens import TokenRange
 
 
-class Refusal(Exception):
+class Rejection(Exception):
     """A rejected command or query, with an error code and a one-line message."""
 
     def __init__(self, code: ErrorCode, message: str, *, oldest_revision: int = 0) -> None:
@@ -27,9 +27,15 @@ class Refusal(Exception):
 def check_token(key: bytes, tokens: TokenRange) -> None:
     """Raise WRONG_GROUP if `key` belongs to another partition."""
     if not tokens.holds(key):
-        raise Refusal(ErrorCode.WRONG_GROUP, "the key belongs to another partition; see its token")
+        raise Rejection(
+            ErrorCode.WRONG_GROUP,
+            (
+                "the key belongs to another partition; send the request to the partition that the "
+                "key's hash selects"
+            ),
+        )
 
 
-def refused(code: ErrorCode, message: str) -> bytes:
+def encoded_error(code: ErrorCode, message: str) -> bytes:
     """Return an encoded error Result, for constant errors that are encoded once."""
-    return Refusal(code, message).result().SerializeToString()
+    return Rejection(code, message).result().SerializeToString()
