@@ -95,9 +95,9 @@ class LogCheck:
             if entry.term < term or entry.stamp < stamp:
                 self.findings.add(
                     *self.locations[group, entry.index],
-                    f"term or log time decreases at entry {entry.index} of group {group}: it has "
-                    f"term {entry.term} and log time {entry.stamp}, but the previous entry has "
-                    f"term {term} and log time {stamp}",
+                    f"entry {entry.index} of group {group} has term {entry.term} and log time "
+                    f"{entry.stamp}, but neither may be lower than in the previous entry (term "
+                    f"{term}, log time {stamp})",
                 )
             term, stamp = entry.term, entry.stamp
 

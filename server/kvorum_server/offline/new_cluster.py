@@ -108,10 +108,7 @@ def force_new_cluster(
         holding = _inspect_survivor(data, old, check)
         typed = confirm(warning_text(old, holding))
         if typed.strip() != old.cluster_id.hex():
-            raise ToolError(
-                f"{typed.strip()!r} is not the id of the cluster ({old.cluster_id.hex()}); "
-                "nothing was changed"
-            )
+            raise ToolError(f"{typed.strip()!r} is not the id of the cluster; nothing was changed")
         records = _replacement_records(holding.recreated, check)
         # The clock may be behind the one used by an earlier recovery.
         revision = revision_after(holding.revision, revision)

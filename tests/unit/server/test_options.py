@@ -206,7 +206,10 @@ def test_missing_or_invalid_file_error_names_file(tmp_path: Path) -> None:
 def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
     huge = tmp_path / "huge.toml"
     huge.write_bytes(bytes(FILE_BYTES_MAX + 1))
-    assert reason(["--config", str(huge)]) == f"--config: {huge} has more than 1 MiB"
+    assert (
+        reason(["--config", str(huge)])
+        == f"--config: {huge} has more than 1 MiB, which is too large for a configuration file"
+    )
     deep = write(tmp_path / "deep.toml", f"tick_ms = {'[' * 5000}{']' * 5000}\n")
     assert reason(["--config", deep]) == (
         f"--config: {deep} is nested too deeply; put options at the top level"

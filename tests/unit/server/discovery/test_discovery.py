@@ -47,7 +47,7 @@ def test_node_joins_running_cluster_regardless_of_records() -> None:
     [
         ("n1", {}, "names no nodes; none of them .* needs exactly 3 nodes"),
         ("n1", {"n1": "a:1"}, "names n1; none of them .* needs exactly 3 nodes"),
-        ("n1", RECORDS | {"n4": "a:1"}, "names n1, n2, n3, n4: no running cluster"),
+        ("n1", RECORDS | {"n4": "a:1"}, "names n1, n2, n3, n4; none of them belongs"),
         ("n7", RECORDS, "names n1, n2, n3, but not n7"),
         ("n1", dict.fromkeys(RECORDS, "a:1"), "which cannot form a cluster: the address 'a:1'"),
     ],

@@ -236,7 +236,7 @@ def test_entries_that_do_not_parse_or_go_back_in_time_are_found(tmp_path: Path) 
     assert [finding.message.split(" of group 1 ")[1][:30] for finding in report.findings.kept] == [
         "does not parse as commands",
         "does not parse as a configurat",
-        "has term 4 and log time 90, th",
+        "has term 4 and log time 90, bu",
     ]
     assert all(finding.file.endswith(".wal") for finding in report.findings.kept)
     assert "entry 4 of group 1 needs feature level 99" in report.notes[0]

@@ -137,8 +137,8 @@ def test_corrupt_node_that_may_join_restarts_with_new_identity(damaged: Path) ->
     assert found.recovered.fresh
     assert found.recovered.identity == 8
     assert found.damage is not None
-    assert found.place == damaged / "quarantine-1"
-    assert (found.place / "log/0000000000000001.wal").read_bytes() == before
+    assert found.moved_to == damaged / "quarantine-1"
+    assert (found.moved_to / "log/0000000000000001.wal").read_bytes() == before
     assert must_join(damaged, found.recovered)
     found.close()
     again = opened(damaged, may_join=True, identity=9)

@@ -67,9 +67,17 @@ def test_later_snapshot_restores_lost_state() -> None:
 @pytest.mark.parametrize(
     ("before", "record", "reason"),
     [
-        ((), StateRebuilt(1, 1, 6, 5), "was never recorded as lost"),
-        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 3), "entry 3, outside the log's range 4"),
-        ((StateLost(1, 1),), StateRebuilt(1, 1, 6, 11), "entry 11, outside the log's range 4"),
+        ((), StateRebuilt(1, 1, 6, 5), "the state is recorded as rebuilt, but was never"),
+        (
+            (StateLost(1, 1),),
+            StateRebuilt(1, 1, 6, 3),
+            "the rebuilt state ends at entry 3, outside",
+        ),
+        (
+            (StateLost(1, 1),),
+            StateRebuilt(1, 1, 6, 11),
+            "the rebuilt state ends at entry 11, outside",
+        ),
         ((), StateLost(1, 2), "group 1 has no replica 2 on this node"),
     ],
 )

@@ -118,9 +118,9 @@ def test_segment_start_state_round_trips() -> None:
         ([], "lacks its start record"),
         (FRAMES, "lacks its start record"),
         ([start_frames(0, STATE)[0]], "lacks the node identity"),
-        ([start_frames(0, STATE)[0], FRAMES[1]], "cannot begin with HardStateChanged"),
+        ([start_frames(0, STATE)[0], FRAMES[1]], "unexpected HardStateChanged"),
         ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "state record of replica 1"),
-        ([start_frames(0, STATE)[0], SKIPPED], "cannot begin with EntrySkipped"),
+        ([start_frames(0, STATE)[0], SKIPPED], "unexpected EntrySkipped"),
     ],
 )
 def test_segment_with_invalid_start_is_corrupt(

@@ -353,7 +353,7 @@ def test_no_space_for_first_segment_leaves_no_files() -> None:
         (ReplicaCreated(4, 2, 9, MEMBERS), "replica 2 of group 4: it was removed"),
         (ReplicaCreated(5, 1, 5, MEMBERS), "prefix 5 is already used"),
         (BootstrapRecord(b"other"), "another cluster"),
-        (NodeIdentity(IDENTITY, 1), "boot 1"),
+        (NodeIdentity(IDENTITY, 1), "cannot follow start 1"),
     ],
     ids=lambda item: type(item).__name__ if not isinstance(item, str) else item[:20],
 )
