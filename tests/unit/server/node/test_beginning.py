@@ -36,7 +36,7 @@ def config_with(**options: str | int) -> Config:
         (CONFIG, None, "initial_cluster is missing.*--initial-cluster n1=127.0.0.1:7400.*--join"),
         (config_with(name="n4"), THREE, "--name 'n4' is not listed in --initial-cluster"),
         (config_with(write_quorum=2), THREE, "a write quorum of 2 needs --consensus paxos"),
-        (config_with(write_quorum=1, consensus="paxos"), THREE, "a write quorum of 1 would lose"),
+        (config_with(write_quorum=1, consensus="paxos"), THREE, "a write quorum of 1 loses"),
         (
             config_with(write_quorum=4, consensus="paxos", replicas=5),
             THREE,

@@ -117,7 +117,7 @@ def test_conflicting_consensus_options_are_rejected() -> None:
     configured = dataclasses.replace(FRESH, choices={"consensus": "raft"})
     for own, other in ((FIRST_NODE, configured), (configured, FIRST_NODE)):
         with pytest.raises(
-            HandshakeRejected, match="started with different values of consensus; give"
+            HandshakeRejected, match="started with different values of consensus; use"
         ):
             validate_hello(own, hello(other))
     bootstrapped = dataclasses.replace(MEMBER, choices={"consensus": "paxos", "write_quorum": "2"})
