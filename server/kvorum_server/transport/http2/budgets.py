@@ -16,7 +16,10 @@ SLOW_REQUEST_SECONDS: Final = 2.0
 INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
 """Decompression blocks the event loop, and a small request can expand a thousandfold."""
 FREE_INFLATION_FACTOR: Final = 16
-"""Messages that expand by at most this factor are accepted even after the allowance is used up."""
+FREE_INFLATED_BYTES: Final = 64 << 10
+"""Messages within this factor or this size are accepted even after the allowance is used up."""
+INFLATION_FACTOR_MAX: Final = 1032
+"""The highest ratio that the deflate format can express."""
 
 SMALL_REPLY_BYTES: Final = 16 << 10
 
@@ -58,14 +61,17 @@ class RequestBudget:
 
     def inflate(self, data: bytes, encoding: bytes) -> bytes:
         """Return a decompressed message. Raise BadRequest if it is invalid or too expensive."""
-        allowed = max(self._inflatable_bytes, FREE_INFLATION_FACTOR * len(data))
+        allowed = max(
+            self._inflatable_bytes, FREE_INFLATION_FACTOR * len(data), FREE_INFLATED_BYTES
+        )
         limit = min(allowed, MESSAGE_BYTES_MAX)
         # Charge the worst case first, because invalid data may fail only at its end.
-        self._inflatable_bytes -= limit
+        charged = min(limit, INFLATION_FACTOR_MAX * len(data))
+        self._inflatable_bytes -= charged
         message = decompress(data, encoding, limit)
         if message is None:
             raise too_large() if limit == MESSAGE_BYTES_MAX else overloaded("compressed requests")
-        self._inflatable_bytes += limit - len(message)
+        self._inflatable_bytes += charged - len(message)
         return message
 
     def tick(self) -> None:
@@ -102,9 +108,17 @@ class ReplyBudget:
         """Whether a connection must be closed."""
         return self.unsent_bytes > 2 * self.limit
 
-    def admits(self, connection_bytes: int, reply_bytes: int) -> bool:
+    def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:
+        """Return whether the node has memory for a reply above SMALL_REPLY_BYTES.
+
+        A reserve is kept for connections without a backlog, so slow clients do not delay others.
+        """
+        if is_penalized:
+            return self.unsent_bytes < self.limit // 2
+        reserve = self.limit // 4 if connection_bytes <= SMALL_REPLY_BYTES else 0
+        return self.unsent_bytes < self.limit + reserve
+
+    def is_within_share(self, connection_bytes: int) -> bool:
         """Return whether a connection with `connection_bytes` unsent may queue another reply."""
-        if reply_bytes > SMALL_REPLY_BYTES and self.unsent_bytes >= self.limit:
-            return False
         share = self.limit // (self.backlogged_connections + 1)
         return connection_bytes < min(share, self._connection_bytes_max)

@@ -3,7 +3,7 @@
 from typing import Final, Protocol
 
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
-from kvorum_server.transport.http2.engine import NO_ERROR, Engine, EngineError
+from kvorum_server.transport.http2.engine import ENHANCE_YOUR_CALM, Engine, EngineError
 from kvorum_server.transport.http2.messages import (
     MESSAGE_BYTES_MAX,
     OK_TRAILERS,
@@ -131,7 +131,7 @@ class Call:
 
     def resume_reading(self) -> None:
         """Undo :meth:`pause_reading`."""
-        self._is_paused = False
+        self._is_paused, self.received_at = False, self._context.now
         if self._unacknowledged_bytes:
             self._acknowledge(self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
@@ -225,6 +225,11 @@ class Call:
             context.requests.grow(self, size - held, context.now)
             if context.request_bytes > context.requests.bytes_max // 2:
                 self.evict()
+
+    def pin(self, size: int) -> None:
+        """Count `size` more bytes, or fewer if negative, against the request budget."""
+        self.pinned_bytes += size
+        self.account()
 
     def evict(self) -> None:
         """See ``PendingRequest``."""
@@ -325,7 +330,7 @@ class Call:
             is_too_large = error.metadata == too_large().metadata
             self.finish_with([(b":status", b"413" if is_too_large else b"503")])
         else:
-            self.reset(NO_ERROR)
+            self.reset(ENHANCE_YOUR_CALM)
             return
         if handler is not None:
             handler.cancelled()

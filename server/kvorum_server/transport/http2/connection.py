@@ -13,6 +13,7 @@ from kvorum_server.transport.http2.call import CALL_BYTES, STREAMING, Call, Call
 from kvorum_server.transport.http2.engine import (
     ENHANCE_YOUR_CALM,
     NO_ERROR,
+    REFUSED_STREAM,
     ConnectionClosed,
     DataReceived,
     EngineError,
@@ -25,7 +26,7 @@ from kvorum_server.transport.http2.engine import (
     start_engine,
 )
 from kvorum_server.transport.http2.messages import BadRequest
-from kvorum_server.transport.http2.outbox import Outbox
+from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
 from kvorum_server.transport.status import Status
 
 Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
@@ -34,6 +35,10 @@ Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
 TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
 """Ticks between checks for replies that the client does not read."""
+STALL_CHECKS_MAX: Final = 5
+"""Checks after which unread replies are discarded, if the node needs their memory."""
+PENALTY_TICKS: Final = 240
+"""Ticks for which a connection that has lost unread replies must leave memory to the others."""
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120
@@ -70,9 +75,10 @@ class Http2Connection:
         self.is_broken = False
         """Whether the driver must abort the transport."""
         self._ticks = self._silent_ticks = 0
-        self._has_sent_data = False
-        """Whether the backlog has shrunk since the last check for stalls."""
-        self._had_backlog = self._is_transport_full = False
+        self._sent_bytes = 0
+        """How much of the replies was sent since the last check for stalls."""
+        self._stuck_checks = self._penalty_ends_at_tick = 0
+        self._is_transport_full = False
         self._needs_shutdown_ping = self._has_sent_notice = self._has_sent_goaway = False
 
     # --- Input ---
@@ -110,7 +116,7 @@ class Http2Connection:
             elif isinstance(event, RequestReceived):
                 started.append(self._start(event))
             elif isinstance(event, WindowUpdated):
-                self.outbox.window_opened(event.stream_id)
+                self.outbox.window_opened(event.stream_id, event.increment)
             elif isinstance(event, TrailersReceived):
                 calls[event.stream_id].receive(b"", True)
             elif isinstance(event, SettingsReceived):
@@ -125,6 +131,11 @@ class Http2Connection:
         call = Call(self._context, request.stream_id)
         self._calls[call.stream_id] = call
         call.is_half_closed = request.end_stream
+        if self._has_sent_goaway:
+            # The engine accepts streams until it has written the GOAWAY, although that frame
+            # already declares them unprocessed. The client retries them, so they must not run.
+            call.reset(REFUSED_STREAM)
+            return call
         try:
             self._route(call, request.headers)
         except BadRequest as error:
@@ -152,7 +163,7 @@ class Http2Connection:
         queued = self._engine.queued_body_size()
         data = self._engine.data_to_send(WRITE_BYTES_MAX)
         if data:
-            self._has_sent_data |= self._engine.queued_body_size() < queued
+            self._sent_bytes += queued - self._engine.queued_body_size()
             self._handle_events([])
         return data
 
@@ -166,7 +177,7 @@ class Http2Connection:
         half_open, self._context.half_open = self._context.half_open, []
         for call in half_open:
             # A client that is still sending is told to stop once it has the whole response.
-            if call.stream_id in self._calls and not self._engine.queued_body_size(call.stream_id):
+            if call.stream_id in self._calls and self.outbox.is_sent(call.stream_id):
                 call.reset(NO_ERROR)
         return True
 
@@ -175,6 +186,8 @@ class Http2Connection:
         outbox, self._is_transport_full = self.outbox, buffered_bytes > 0
         overhead = CALL_BYTES * self._context.unsent_responses
         outbox.flushed(self._engine.queued_body_size() + buffered_bytes + overhead)
+        if not outbox.unsent_bytes:
+            self._stuck_checks = 0
         for stream_id in outbox.take_writable():
             handler = self._calls[stream_id].handler
             if handler is not None:
@@ -182,7 +195,7 @@ class Http2Connection:
 
     def transport_drained(self) -> None:
         """Record that the client has read from a full transport, which is a sign of life."""
-        self._silent_ticks, self._has_sent_data = 0, True
+        self._silent_ticks = self._stuck_checks = 0
 
     # --- Time ---
 
@@ -203,6 +216,7 @@ class Http2Connection:
             self._end_stalled_calls()
 
     def _end_overdue_calls(self, now: float) -> None:
+        self._context.half_open.clear()
         for call in self._calls.values():
             if call.is_over:
                 if not call.is_half_closed:
@@ -216,16 +230,19 @@ class Http2Connection:
 
     def _end_stalled_calls(self) -> None:
         """Discard the replies that the client does not read, if the node needs their memory."""
-        stalled = self.outbox.find_stalled(self._calls)
-        is_stuck = self._had_backlog and not self._has_sent_data
-        self._had_backlog, self._has_sent_data = self.outbox.unsent_bytes > 0, False
-        if not self._replies.is_full:
-            return
-        if stalled and not self._is_transport_full:
+        outbox = self.outbox
+        stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
+        is_stuck = outbox.unsent_bytes > 0 and self._sent_bytes < PROGRESS_BYTES_MIN
+        self._stuck_checks, self._sent_bytes = self._stuck_checks + 1 if is_stuck else 0, 0
+        if self._replies.is_full:
             for stream_id in stalled:
                 self._calls[stream_id].reset(ENHANCE_YOUR_CALM)
-        elif is_stuck and self.outbox.unsent_bytes:
-            self._break()
+                self._penalty_ends_at_tick = self._ticks + PENALTY_TICKS
+            if stalled and not self._is_transport_full:
+                self._stuck_checks = 0
+            elif self._stuck_checks > STALL_CHECKS_MAX + 1:
+                self._break()
+        outbox.is_penalized = self._ticks < self._penalty_ends_at_tick
 
     # --- Shutdown ---
 

@@ -34,7 +34,7 @@ __all__ = [
 
 NO_ERROR: Final = 0x0
 INTERNAL_ERROR: Final = 0x2
-CANCEL: Final = 0x8
+REFUSED_STREAM: Final = 0x7
 ENHANCE_YOUR_CALM: Final = 0xB
 """gRPC clients report a stream that is reset with this code as RESOURCE_EXHAUSTED."""
 

@@ -8,11 +8,13 @@ node's budget, but not against the connection's share, so the connection's other
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kvorum_server.transport.http2.budgets import ReplyBudget
+from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, ReplyBudget
 from kvorum_server.transport.http2.engine import Engine, EngineError
 
 STREAM_BYTES_MAX: Final = 64 << 10
 """A stream with more than this in its queue accepts no further message."""
+PROGRESS_BYTES_MIN: Final = 8 << 10
+"""A client that accepts less than this at a time counts as not reading."""
 
 
 class Outbox:
@@ -24,13 +26,15 @@ class Outbox:
         self._wake = wake
         self.is_flush_due = False
         self.unsent_bytes = 0
+        self.is_penalized = False
+        """Whether the connection has recently lost calls because its client did not read."""
         self._is_backlogged = False
         self._waiting: dict[int, int] = {}
         """The size of the next message, by stream id, in the order in which to wake the streams."""
         self._blocked: dict[int, int] = {}
         """Like ``_waiting``, for streams that need a WINDOW_UPDATE first."""
-        self._queue_sizes: dict[int, int] = {}
-        """The non-empty queues at the last :meth:`find_stalled`."""
+        self._unread_checks: dict[int, int] = {}
+        """How many consecutive calls of :meth:`find_stalled` found a stream unread."""
         self._stalled: dict[int, int] = {}
         self._stalled_bytes = 0
 
@@ -52,7 +56,10 @@ class Outbox:
 
     def admits(self, size: int) -> bool:
         """Return whether the connection may queue a message of `size` bytes."""
-        return self._budget.admits(self.unsent_bytes - self._stalled_bytes, size)
+        return self._budget.is_within_share(self.unsent_bytes - self._stalled_bytes) and (
+            size <= SMALL_REPLY_BYTES
+            or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
+        )
 
     def has_capacity(self, stream_id: int, size: int) -> bool:
         """Return whether a stream may queue a message of `size` bytes."""
@@ -69,14 +76,14 @@ class Outbox:
             return []
         writable: list[int] = []
         blocked: list[int] = []
-        planned = self.unsent_bytes - self._stalled_bytes
+        budget, planned = self._budget, self.unsent_bytes
         for stream_id, size in self._waiting.items():
-            if not self._budget.admits(planned, 0):
+            if not budget.is_within_share(planned - self._stalled_bytes):
                 break
             if self._engine.queued_body_size(stream_id) > STREAM_BYTES_MAX:
                 if self._is_window_closed(stream_id):
                     blocked.append(stream_id)
-            elif self._budget.admits(planned, size):
+            elif size <= SMALL_REPLY_BYTES or budget.admits_large_reply(planned, self.is_penalized):
                 writable.append(stream_id)
                 planned += size
         for stream_id in blocked:
@@ -85,12 +92,18 @@ class Outbox:
             del self._waiting[stream_id]
         return writable
 
-    def window_opened(self, stream_id: int) -> None:
-        """Record that the client accepts more data on a stream."""
+    def window_opened(self, stream_id: int, increment: int) -> None:
+        """Record that the client accepts `increment` more bytes on a stream."""
         if stream_id in self._blocked:
             self._waiting[stream_id] = self._blocked.pop(stream_id)
-        self._stalled_bytes -= self._stalled.pop(stream_id, 0)
-        self._queue_sizes.pop(stream_id, None)
+        if increment >= PROGRESS_BYTES_MIN:
+            self._stalled_bytes -= self._stalled.pop(stream_id, 0)
+            self._unread_checks.pop(stream_id, None)
+        elif stream_id in self._stalled:
+            # The total of a stalled stream must not exceed what is still queued.
+            released = min(increment, self._stalled[stream_id])
+            self._stalled[stream_id] -= released
+            self._stalled_bytes -= released
 
     def windows_changed(self) -> None:
         """Record that a SETTINGS frame may have enlarged the window of every stream."""
@@ -99,22 +112,28 @@ class Outbox:
 
     def forget(self, stream_id: int) -> None:
         """Remove a closed stream."""
-        if self._waiting or self._blocked or self._queue_sizes:
-            self.window_opened(stream_id)
+        if self._waiting or self._blocked or self._unread_checks:
+            self.window_opened(stream_id, PROGRESS_BYTES_MIN)
             self._waiting.pop(stream_id, None)
 
-    def find_stalled(self, stream_ids: Iterable[int]) -> list[int]:
-        """Return the streams whose client has not read from them since the previous call."""
-        before, self._queue_sizes, self._stalled = self._queue_sizes, {}, {}
+    def find_stalled(self, stream_ids: Iterable[int], checks: int) -> list[int]:
+        """Update the stalled streams, and return those found unread more than `checks` times."""
+        before, self._unread_checks, self._stalled = self._unread_checks, {}, {}
         if self._engine.queued_body_size():
             for stream_id in stream_ids:
                 size = self._engine.queued_body_size(stream_id)
                 if size and self._is_window_closed(stream_id):
-                    self._queue_sizes[stream_id] = size
+                    self._unread_checks[stream_id] = before.get(stream_id, 0) + 1
                     if stream_id in before:
                         self._stalled[stream_id] = size
         self._stalled_bytes = sum(self._stalled.values())
-        return list(self._stalled)
+        return [stream_id for stream_id, count in self._unread_checks.items() if count > checks]
+
+    def is_sent(self, stream_id: int) -> bool:
+        """Return whether a drained engine has sent the whole response of a finished call."""
+        # Even after the last byte of the body, the engine needs an open window to send trailers.
+        is_open = self._engine.remote_window_size > 0 and not self._is_window_closed(stream_id)
+        return is_open and not self._engine.queued_body_size(stream_id)
 
     def _is_window_closed(self, stream_id: int) -> bool:
         try:

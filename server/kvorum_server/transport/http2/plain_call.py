@@ -11,12 +11,15 @@ from typing import Any
 from kvorum_server.transport.connection import CONNECTION_INFO, Connection
 from kvorum_server.transport.http2.call import Call
 from kvorum_server.transport.http2.engine import INTERNAL_ERROR
-from kvorum_server.transport.http2.messages import Headers
+from kvorum_server.transport.http2.messages import Headers, overloaded
 
 END_OF_HEAD = b"\r\n\r\n"
 REPLACED_REQUEST_HEADERS = frozenset({b"content-length", b"cookie", b"expect", b"host", b"te"})
 HOP_BY_HOP_HEADERS = frozenset({b"connection", b"keep-alive", b"transfer-encoding", b"upgrade"})
 TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "peercert"})
+
+RUNNING_MAX = 128
+"""Each request uses one of the HTTP server's connections, and probes need some of those too."""
 
 
 def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -48,8 +51,39 @@ def response_headers(head: bytes) -> Headers:
     return headers
 
 
+class PlainQueue:
+    """Passes requests to the HTTP server in order of arrival, at most RUNNING_MAX at a time."""
+
+    def __init__(self, http: Callable[[], asyncio.Protocol]) -> None:
+        self._http = http
+        self._running: set[PlainCall] = set()
+        self._waiting: dict[PlainCall, bytes] = {}
+
+    def add(self, call: "PlainCall", request: bytes) -> None:
+        """Start or queue a complete request."""
+        self._waiting[call] = request
+        self._start_next()
+
+    def remove(self, call: "PlainCall") -> None:
+        """Forget a request that has ended."""
+        self._waiting.pop(call, None)
+        if call in self._running:
+            self._running.remove(call)
+            self._start_next()
+
+    def _start_next(self) -> None:
+        if self._waiting and len(self._running) < RUNNING_MAX:
+            call = next(iter(self._waiting))
+            self._running.add(call)
+            call.start(self._http(), self._waiting.pop(call))
+
+
 class PlainCall(asyncio.Transport):
-    """The handler of one HTTP/2 request, and the HTTP/1.1 server's transport for it."""
+    """The handler of one HTTP/2 request, and the HTTP/1.1 server's transport for it.
+
+    It never pauses the HTTP server, so a client that does not read cannot occupy a place in the
+    queue. Every page is complete in memory anyway, and the reply budget accounts for it.
+    """
 
     def __init__(
         self,
@@ -58,37 +92,39 @@ class PlainCall(asyncio.Transport):
         *,
         connection: Connection,
         transport: asyncio.BaseTransport,
-        http: Callable[[], asyncio.Protocol],
+        queue: PlainQueue,
     ) -> None:
         super().__init__()
         self._call = call
         self._request_head = head
         self._connection = connection
         self._transport = transport
-        self._http = http
+        self._queue = queue
         self._protocol: asyncio.Protocol | None = None
         self._response_head: bytes | None = b""
         """The response so far; None once its headers have been sent."""
-        self._is_closing = self._is_paused = False
+        self._is_closing = False
+
+    def start(self, protocol: asyncio.Protocol, request: bytes) -> None:
+        """Pass the request to the HTTP server."""
+        self._protocol = protocol
+        protocol.connection_made(self)
+        if not self._is_closing:
+            protocol.data_received(request)
 
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Pass the complete request to the HTTP server."""
-        self._protocol = protocol = self._http()
-        protocol.connection_made(self)
-        if not self._is_closing:
-            length = b"\r\ncontent-length: %d" % len(message)
-            protocol.data_received(self._request_head + length + END_OF_HEAD + message)
+        """Queue the complete request."""
+        length = b"\r\ncontent-length: %d" % len(message)
+        self._queue.add(self, self._request_head + length + END_OF_HEAD + message)
+        self._call.pin(len(message))
 
     def half_closed(self) -> None:
         """See ``CallHandler``. Not called, because the request is not a stream."""
 
     def writable(self) -> None:
-        """See ``CallHandler``."""
-        if self._is_paused and self._protocol is not None:
-            self._is_paused = False
-            self._protocol.resume_writing()
+        """See ``CallHandler``. Not called, because the response never waits."""
 
     def cancelled(self) -> None:
         """See ``CallHandler``."""
@@ -105,12 +141,10 @@ class PlainCall(asyncio.Transport):
                 self._response_head = head
                 return
             self._response_head = None
+            if not self._call.can_respond(0):
+                self._call.fail(overloaded("unread responses"))
             self._call.send_headers(response_headers(head))
         self._call.send_body(body)
-        if not (self._is_paused or self._call.can_send(0)) and self._protocol is not None:
-            self._is_paused = True
-            self._call.wait_for_capacity(0)
-            self._protocol.pause_writing()
 
     def close(self) -> None:
         """End the response."""
@@ -127,9 +161,15 @@ class PlainCall(asyncio.Transport):
         self._disconnect()
 
     def _disconnect(self) -> None:
-        if not self._is_closing and self._protocol is not None:
-            asyncio.get_running_loop().call_soon(self._protocol.connection_lost, None)
+        if self._is_closing:
+            return
         self._is_closing = True
+        if self._protocol is None:
+            self._queue.remove(self)
+        else:
+            loop = asyncio.get_running_loop()
+            loop.call_soon(self._protocol.connection_lost, None)
+            loop.call_soon(self._queue.remove, self)
 
     def is_closing(self) -> bool:
         """Return whether the response has ended."""

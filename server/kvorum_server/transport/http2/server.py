@@ -14,7 +14,7 @@ from kvorum_server.transport.http2.connection import (
     WRITE_BYTES_MAX,
     Http2Connection,
 )
-from kvorum_server.transport.http2.plain_call import PlainCall, request_head
+from kvorum_server.transport.http2.plain_call import PlainCall, PlainQueue, request_head
 from kvorum_server.transport.http2.router import HeaderFields, Method, Router
 
 CALLS_PER_ITERATION = 1024
@@ -46,7 +46,7 @@ class Http2Server:
         self.methods = {path.encode(): method for path, method in methods.items()}
         self.authorize = authorize
         self.accounts_version = accounts_version
-        self.http = http
+        self.plain_queue = PlainQueue(http)
         self.streams_max = streams_max
         self.requests = RequestBudget()
         self.replies = replies
@@ -141,7 +141,7 @@ class Http2Protocol(asyncio.Protocol):
             request_head(fields),
             connection=self._connection,
             transport=self._transport,
-            http=self._server.http,
+            queue=self._server.plain_queue,
         )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -152,11 +152,16 @@ class Http2Protocol(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Start the calls in `data` and send what can be answered immediately."""
         self.http2.outbox.is_flush_due = True  # the flush below makes a scheduled one unnecessary
+        was_full = self._is_full
         self._router.set_accounts_version(self._server.accounts_version())
         if self.http2.receive(data, self._loop.time()) > CALLS_PER_ITERATION:
             self._transport.pause_reading()
             self._loop.call_soon(self._resume_reading)
         self.flush()
+        if was_full and not self._transport.is_closing():
+            # Every request, even a ping, adds to the output. One read is allowed whenever the
+            # transport drains, so that a long download does not hide cancellations and pings.
+            self._transport.pause_reading()
 
     def _resume_reading(self) -> None:
         if not (self._is_full or self._transport.is_closing()):
@@ -184,9 +189,8 @@ class Http2Protocol(asyncio.Protocol):
             self._server.enforce_reply_budget()
 
     def pause_writing(self) -> None:
-        """Stop reading too, because every request, even a ping, adds to the output."""
+        """Stop taking output from the connection."""
         self._is_full = True
-        self._transport.pause_reading()
 
     def resume_writing(self) -> None:
         """Continue in both directions."""

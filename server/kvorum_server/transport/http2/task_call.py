@@ -12,6 +12,9 @@ from kvorum_server.transport.status import Aborted, Metadata, Status
 
 Serve: TypeAlias = Callable[["TaskCall"], Awaitable[None]]
 
+UNCOUNTED_MESSAGE_BYTES = 16 << 10
+"""A larger message counts against the request budget for as long as the call holds it."""
+
 
 class Tasks:
     """The tasks that serve gRPC calls. ``report`` logs an unexpected exception."""
@@ -80,16 +83,22 @@ class TaskCall:
                 return None
             self._reader = asyncio.get_running_loop().create_future()
             await self._reader
-        message, self._message = self._message, None
+        message = self._take(self._message)
         self.call.resume_reading()
+        return message
+
+    def _take(self, message: bytes) -> bytes:
+        self._message = None
+        # A handler keeps its only request until the call ends, which may take days for a watch.
+        if self.call.kind == STREAMING and len(message) > UNCOUNTED_MESSAGE_BYTES:
+            self.call.pin(-len(message))
         return message
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
         """See ``Stream``."""
         self._consumer = consumer
         if consumer is not None and self._message is not None:
-            message, self._message = self._message, None
-            self.received(message)
+            self.received(self._take(self._message))
             self.call.resume_reading()
 
     async def write(self, message: bytes, /) -> None:
@@ -149,6 +158,8 @@ class TaskCall:
         else:
             self._has_ended = True
         self._continue_reading()
+        if len(message) > UNCOUNTED_MESSAGE_BYTES:
+            self.call.pin(len(message))
 
     def half_closed(self) -> None:
         """See ``CallHandler``."""
