@@ -73,14 +73,32 @@ def test_stalled_streams_do_not_count_against_their_connection(node: Node) -> No
 
 
 def test_stalled_streams_are_reset_when_the_budget_is_full(node: Node) -> None:
-    stalled = [download(node.connect(window=0), 400 * KIB) for _ in range(3)]
+    stalled = [download(node.connect(window=0), 450 * KIB) for _ in range(3)]
     link = node.connect()
     small, large = download(link, 100), download(link, 400 * KIB)
     assert (small.status, large.status) == (OK, None)
-    node.wait(10)
+    node.wait(4)
+    assert not any(one.is_over for one in stalled), "a client may pause for a few seconds"
+    node.wait(4)
     assert large.status == OK
     assert ENHANCE_YOUR_CALM in [one.reset_code for one in stalled]
     assert not any(one.server.is_closed for one in node.links)
+
+
+def test_client_without_a_backlog_is_served_from_the_reserve(node: Node) -> None:
+    for _ in range(3):
+        download(node.connect(window=0), 350 * KIB)
+    assert node.replies.is_full
+    assert download(node.connect(), 200 * KIB).status == OK
+
+
+def test_client_that_lost_unread_replies_does_not_refill_the_budget(node: Node) -> None:
+    for link in [node.connect(window=0) for _ in range(4)]:
+        for _ in range(100):
+            download(link, 450 * KIB)
+    large = download(node.connect(), 400 * KIB)
+    node.wait(20)
+    assert large.status == OK
 
 
 def test_connection_with_a_closed_window_is_dropped_when_the_budget_is_full(node: Node) -> None:

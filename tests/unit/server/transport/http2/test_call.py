@@ -159,7 +159,7 @@ def test_inflation_is_limited_per_message_and_per_tick(node: Node, link: Link) -
     for _ in range(INFLATED_BYTES_PER_TICK // MESSAGE_BYTES_MAX):
         assert send(MESSAGE_BYTES_MAX + 1).error == TOO_LARGE
     assert send(MIB).error == (Status.RESOURCE_EXHAUSTED.value, "BUSY")
-    assert send(100).status is None, "a message that expands little is always accepted"
+    assert send(50 * KIB).status is None, "a small message is always accepted"
     node.wait(0.25)
     assert link.handlers[send(MIB).stream_id].messages == [bytes(MIB)]
 
@@ -208,7 +208,7 @@ def test_idle_calls_with_complete_messages_stay_open(node: Node, link: Link) -> 
     watch, session = link.call("/unary/hold"), link.start("/stream/echo")
     link.send(session, message(b"hi"))
     node.wait(120)
-    assert not (watch.is_over or session.is_over or link.server.is_closed)
+    assert not any((watch.is_over, session.is_over, link.server.is_closed))
     node.assert_idle()
 
 

@@ -96,20 +96,27 @@ def test_call_beyond_the_stream_limit_is_refused_before_it_starts(node: Node) ->
 )
 def test_flood_or_protocol_error_ends_the_connection(link: Link, flood: bytes) -> None:
     link.call("/unary/hold")
+    link.exchange()
     link.output += flood
     link.exchange()
     assert (link.server.is_closed, link.handlers[1].ends) == (True, ["cancelled"])
 
 
-@pytest.mark.parametrize(
-    "more", [[("x-large", "x" * HEADER_BYTES_MAX)], [("connection", "close")], [(":path", "")]]
-)
+@pytest.mark.parametrize("more", [[("connection", "close")], [(":path", "")]])
 def test_invalid_headers_fail_only_their_call(node: Node, link: Link, more: http2.Fields) -> None:
     invalid, valid = link.call("/unary/echo", b"a", more), link.call("/unary/echo", b"b")
     link.exchange()
     assert invalid.reset_code not in (None, NO_ERROR)
     assert (valid.messages, list(link.handlers)) == ([b"b"], [valid.stream_id])
     node.assert_idle()
+
+
+def test_headers_above_the_announced_limit_end_the_connection(link: Link) -> None:
+    accepted = link.call("/unary/echo", b"", [("x-large", "x" * (HEADER_BYTES_MAX - 1000))])
+    link.exchange()
+    link.call("/unary/echo", b"", [("x-large", "x" * HEADER_BYTES_MAX)])
+    link.exchange()
+    assert (accepted.status, link.server.is_closed, list(link.handlers)) == (OK, True, [1])
 
 
 def test_shutdown_serves_the_calls_that_cross_the_first_goaway(link: Link) -> None:
@@ -128,23 +135,21 @@ def test_shutdown_serves_the_calls_that_cross_the_first_goaway(link: Link) -> No
     assert (link.server.is_drained, link.server.is_closed) == (True, True)
 
 
-def test_call_that_arrives_with_the_shutdown_ping_is_served_or_never_started(link: Link) -> None:
+def test_call_that_arrives_with_the_shutdown_ping_is_refused(link: Link) -> None:
     link.call("/unary/hold")
     link.exchange()
     link.server.begin_shutdown()
     link.receive(link.flush())
     late = link.call("/unary/echo")
     link.exchange()
-    is_started = late.stream_id in link.handlers
-    assert is_started == (late.stream_id <= link.goaways[-1][0]) == (late.status == OK)
+    assert (late.reset_code, list(link.handlers)) == (REFUSED_STREAM, [1])
 
 
-def test_call_that_starts_before_the_final_goaway_is_written_is_not_disowned(link: Link) -> None:
+def test_call_that_arrives_before_the_final_goaway_is_written_does_not_run(link: Link) -> None:
     link.server.stop_accepting_calls()
-    late = link.call("/unary/echo")
+    link.call("/unary/echo")
     link.exchange()
-    is_started = late.stream_id in link.handlers
-    assert is_started == (late.stream_id <= link.goaways[-1][0]) == (late.status == OK)
+    assert (link.goaways[0], link.handlers) == ((0, NO_ERROR), {})
 
 
 def test_bidirectional_stream_does_not_delay_shutdown(link: Link) -> None:

@@ -3,8 +3,9 @@
 from pathlib import Path
 
 from kvorum_proto import store_pb2 as api
+from kvorum_server.http.server import CONNECTIONS_MAX
 from kvorum_server.transport.http2.messages import MESSAGE_BYTES_MAX
-from kvorum_server.transport.http2.plain_call import request_head, response_headers
+from kvorum_server.transport.http2.plain_call import RUNNING_MAX, request_head, response_headers
 from kvorum_server.transport.http2.router import PACKAGE
 from kvorum_server.transport.status import Status
 from tests.kit.http2 import Response, SocketClient, connected
@@ -14,7 +15,9 @@ GET = f"/{PACKAGE}Store/Get"
 
 
 def fetch(client: SocketClient, path: str, method: str = "GET", *, end: bool = True) -> Response:
-    return client.start(path, [(":method", method), ("content-type", "")], end=end)
+    return client.start(
+        path, [(":method", method), (":authority", "localhost"), ("content-type", "")], end=end
+    )
 
 
 async def test_requests_are_routed_by_path_method_and_content_type(tmp_path: Path) -> None:
@@ -48,10 +51,17 @@ async def test_plain_requests_reach_the_http_server(tmp_path: Path) -> None:
     statuses = [one.headers[":status"] for one in (live, head, missing, post, metrics, page)]
     assert statuses == ["200", "200", "404", "405", "200", "200"]
     assert tunnel.headers[":status"].startswith("4")
-    assert (head.body, head.is_ended) == (b"", True)
+    assert (len(head.body), head.is_ended) == (0, True)
     for response in (live, metrics, page):
         assert len(response.body) == int(response.headers["content-length"]) > 0
         assert "connection" not in response.headers
+
+
+async def test_unread_plain_responses_do_not_use_up_the_http_connections(tmp_path: Path) -> None:
+    async with local_node(tmp_path) as node, connected(node.config.listen, window=0) as client:
+        responses = [fetch(client, "/livez") for _ in range(CONNECTIONS_MAX + RUNNING_MAX)]
+        await client.wait_until(lambda: all(one.header_blocks for one in responses))
+    assert {one.headers[":status"] for one in responses} == {"200"}
 
 
 def test_request_is_converted_to_http_1_0() -> None:
