@@ -44,6 +44,9 @@ MODULES = (
     *("kv/owners", "kv/transaction", "kv/txn"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/wal"),
+    *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
+    *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
+    *("gateway/direct_calls", "gateway/limits", "gateway/local_reads", "gateway/requests"),
 )
 
 # The sources are type-checked elsewhere. The rewritten classes no longer pass as dataclasses.

@@ -127,6 +127,7 @@ class RequestStreams:
         self._post = streams.post
         self._is_flooded = is_flooded
         self._open: dict[int, RequestStream] = {}
+        self._subscribers: dict[int, Callable[[Reply], None]] = {}
         self._shares = FairShareLimiter(
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
         )
@@ -141,6 +142,12 @@ class RequestStreams:
         stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
+
+    def subscribe(self, caller: RemoteCaller, deliver: Callable[[Reply], None]) -> int:
+        """Return a stream number for :meth:`query`, whose replies go to `deliver` unqueued."""
+        number = self._streams.open(caller)
+        self._subscribers[number] = deliver
+        return number
 
     def forget(self, number: int) -> None:
         """Unregister a stream and release its requests."""
@@ -168,6 +175,8 @@ class RequestStreams:
         stream = self._open.get(reply.connection)
         if stream is not None:
             stream.answer(reply)
+        elif (deliver := self._subscribers.get(reply.connection)) is not None:
+            deliver(reply)
 
     def announce(self) -> None:
         """Send the changed hello to all clients.
@@ -218,7 +227,7 @@ class RequestStreams:
                 )
             else:
                 is_admitted = not self.engine_is_behind and self._admit(
-                    number, len(ids), each_bytes
+                    number, len(ids), len(ids) * each_bytes
                 )
             if is_admitted:
                 self._post(
@@ -230,15 +239,21 @@ class RequestStreams:
             ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
             if len(ids) != len(queries):
                 raise BadFrame(f"{len(queries)} queries came with {len(ids)} ids")
-            if self._admit(number, len(ids), each_bytes):
-                self._post(Queried(number, inquiry.group, ids, queries, identity))
-            elif ids:
+            queried = Queried(number, inquiry.group, ids, queries, identity)
+            if ids and not self.query(queried, len(ids) * each_bytes):
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
 
-    def _admit(self, number: int, count: int, each_bytes: int) -> bool:
-        if self._has_many_replies or self._is_flooded() or count == 0:
+    def query(self, queried: Queried, size_bytes: int) -> bool:
+        """Post queries, or return False if the node is overloaded."""
+        is_admitted = self._admit(queried.connection, len(queried.ids), size_bytes)
+        if is_admitted:
+            self._post(queried)
+        return is_admitted
+
+    def _admit(self, number: int, count: int, size_bytes: int) -> bool:
+        if self._has_many_replies or self._is_flooded():
             return False
-        return self._shares.take(number, count, count * each_bytes)
+        return self._shares.take(number, count, size_bytes)
 
     def _reject_busy(
         self, stream: RequestStream, group: int, ids: tuple[int, ...], each_bytes: int

@@ -21,6 +21,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.local_reads import SWEEP_SECONDS, WAIT_SECONDS_MAX, LocalReads
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.gateway.requests import (
     GET,
@@ -53,14 +54,17 @@ class Requester:
         origin: str,
         *,
         clients: UserClients,
+        reads: LocalReads,
         limits: Limits,
         tasks: Tasks,
         level: Callable[[], int],
     ) -> None:
+        self.loop = asyncio.get_running_loop()
         self.connection = connection
         self.identity = identity
         self.origin = origin
         self.clients = clients
+        self.reads = reads
         self.limits = limits
         self.tasks = tasks
         self.level = level
@@ -83,8 +87,8 @@ class DirectCall(ABC):
         self._task: asyncio.Task[None] | None = None
 
     @abstractmethod
-    def _parse(self, message: bytes) -> None:
-        """Validate the request and keep what :meth:`_submit` needs."""
+    def _start(self, message: bytes) -> None:
+        """Validate the request, keep what :meth:`_submit` needs, and send it."""
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
@@ -94,7 +98,7 @@ class DirectCall(ABC):
         return caller.dispatcher.table is not None
 
     async def _get_ready(self, caller: Caller) -> None:
-        await caller.table("the call", self._timeout(asyncio.get_running_loop().time()))
+        await caller.table("the call", self._timeout(self._requester.loop.time()))
 
     # --- CallHandler ---
 
@@ -104,12 +108,7 @@ class DirectCall(ABC):
         try:
             requester.limits.start_call(requester.connection, len(message))
             self._has_share = True
-            self._parse(message)
-            caller = self._caller = requester.caller()
-            if self._is_ready(caller):
-                self._submit(caller)
-            else:
-                self._continue_in_task(self._submit_when_ready(caller))
+            self._start(message)
         except KvorumError as error:
             self.set_exception(error)
 
@@ -123,7 +122,7 @@ class DirectCall(ABC):
         """Abandon the request. If it has been sent, it keeps its share until it is answered."""
         request = self._request
         if request is not None and not self._is_done and request.carriers:
-            now = asyncio.get_running_loop().time()
+            now = self._requester.loop.time()
             request.deadline = min(request.deadline, now + CANCELLED_SECONDS)
             return
         if request is not None and self._caller is not None:
@@ -160,6 +159,13 @@ class DirectCall(ABC):
         deadline = self._call.deadline
         return cluster_timeout(None if deadline == NEVER else deadline - now)
 
+    def _send(self) -> None:
+        caller = self._caller = self._requester.caller()
+        if self._is_ready(caller):
+            self._submit(caller)
+        else:
+            self._continue_in_task(self._submit_when_ready(caller))
+
     def _dispatch(self, caller: Caller, request: Request) -> None:
         self._request = request
         caller.submit(request)
@@ -187,41 +193,72 @@ class DirectCall(ABC):
 
 
 class GetCall(DirectCall):
-    """A call of Get."""
+    """A call of Get. It goes to a replica of this node first, if one can serve it."""
 
     def __init__(self, requester: Requester, call: Call) -> None:
         super().__init__(requester, call)
         self._message = b""
         self._query: wire.Query
+        self._is_local = False
 
-    def _parse(self, message: bytes) -> None:
-        self._message = message
-        self._query = get_query(parse(api.GetRequest, message))
-        if self._requester.origin:
-            self._query.origin = self._requester.origin
+    def _start(self, message: bytes) -> None:
+        requester, request = self._requester, parse(api.GetRequest, message)
+        key, is_stale = request.key, request.HasField("max_staleness_ms")
+        self._message, self._query = message, get_query(request, is_stale)
+        if requester.origin:
+            self._query.origin = requester.origin
+        self._is_local = requester.reads.start(self, key, self._query, is_stale, requester.identity)
+        if not self._is_local:
+            self._send()
 
     def _submit(self, caller: Caller) -> None:
         query, table = self._query, caller.dispatcher.table
         assert table is not None
         route = caller.route(table, query.get.key, stale=query.consistency == wire.Query.STALE)
-        now = caller.connections.pump().loop.time()
+        now = self._requester.loop.time()
         timeout = self._timeout(now)
         self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
 
+    def cancelled(self) -> None:
+        """See ``DirectCall``."""
+        if not self._is_local:
+            super().cancelled()
+
     def set_result(self, response: Message) -> None:
+        """Handle the result from the dispatcher."""
+        self.answered(response.SerializeToString())
+
+    def answered(self, response: bytes) -> None:
         """Send the response, or drop it and read again when the connection has capacity."""
-        encoded, call = response.SerializeToString(), self._call
-        if call.is_over or call.can_respond(len(encoded)):
+        call, self._is_local = self._call, False
+        if call.is_over or call.can_respond(len(response)):
             self._release()
-            call.respond(encoded)
+            call.respond(response)
         else:
             self._is_done, self._request = True, None
-            call.wait_for_capacity(len(encoded))
+            call.wait_for_capacity(len(response))
+
+    def forward(self) -> None:
+        """See ``LocalRead``."""
+        self._is_local = False
+        if self._call.is_over:
+            self._release()
+            return
+        try:
+            self._send()
+        except KvorumError as error:
+            self.set_exception(error)
+
+    def is_overdue(self, now: float) -> bool:
+        """See ``LocalRead``. The dispatcher reports a deadline in time, with its reason."""
+        call = self._call
+        return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
 
     def writable(self) -> None:
         """Read again. The dispatcher may still refer to this promise, so a new one is needed."""
         self._release()
         again = self._call.handler = GetCall(self._requester, self._call)
+        self._call.received_at = self._requester.loop.time()
         again.received(self._message)
 
 
@@ -235,7 +272,7 @@ class WriteCall(DirectCall):
         self._key: bytes | None = None
         self._has_request_id = False
 
-    def _parse(self, message: bytes) -> None:
+    def _start(self, message: bytes) -> None:
         request: Any = parse(self._method.request, message)
         command = self._batch.submissions.add()
         self._key = self._method.fill(command, request)
@@ -244,6 +281,7 @@ class WriteCall(DirectCall):
             add_request_id(command, request.request_id)
         if self._requester.origin:
             command.origin = self._requester.origin
+        self._send()
 
     def _is_ready(self, caller: Caller) -> bool:
         lacks_level = self._has_request_id and self._requester.level() < REQUEST_IDS_LEVEL
@@ -255,7 +293,7 @@ class WriteCall(DirectCall):
             return
         # This node's view of the feature level may be stale, so query the catalog.
         with self._requester.clients.using(self._requester.identity) as client:
-            timeout = self._timeout(asyncio.get_running_loop().time())
+            timeout = self._timeout(self._requester.loop.time())
             level = (await client.membership(timeout=timeout)).level
         if level < REQUEST_IDS_LEVEL:
             raise LevelTooLow(
@@ -268,7 +306,7 @@ class WriteCall(DirectCall):
         assert table is not None
         txn = self._batch.submissions[0].txn if key is None else None
         group = table.group_of(key or b"") if txn is None else table.group_of_txn(txn)
-        now = caller.connections.pump().loop.time()
+        now = self._requester.loop.time()
         route, timeout = caller.dispatcher.route(group), self._timeout(now)
         command = CommandCall(
             route, self._batch, self._method.decoder, self, now + timeout, timeout

@@ -7,6 +7,7 @@ library. It reaches its own replicas in memory, and other nodes over one stream 
 
 import asyncio
 import contextlib
+import dataclasses
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -24,6 +25,7 @@ from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.gateway.direct_calls import GetCall, Requester, WriteCall
 from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.local_reads import LocalReads
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
@@ -80,6 +82,11 @@ class Gateway:
         self._tasks = tasks
         self._randomness = randomness or random.SystemRandom()
         self._clients = UserClients(self._create_client)
+        has_tls = bool(node.config.tls_certificate)
+        names = Names(node=node.config.name if has_tls else "")
+        self._own_caller = RemoteCaller(self._address, has_tls, names)
+        """The gateway as the caller of its own node."""
+        self._reads = LocalReads(node.manager, node.clients, node.sessions, self._own_caller)
         self._limits = Limits(node.config)
         self._streaming: dict[tuple[str, RemoteCaller, bool], dict[TaskCall, None]] = {}
         """The streaming calls, by method, caller and whether they started without auth."""
@@ -126,6 +133,7 @@ class Gateway:
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
+        self._reads.close()
         await self._clients.close()
 
     # --- Clients ---
@@ -142,9 +150,7 @@ class Gateway:
         return client
 
     def _open_local_stream(self, token: str) -> LocalStream:
-        config = self._node.config
-        names = Names(node=config.name if config.tls_certificate else "")
-        caller = RemoteCaller(self._address, bool(config.tls_certificate), names, token)
+        caller = dataclasses.replace(self._own_caller, token=token)
         if error := self._guard.refuse(SESSION, caller):
             raise StreamBroken(error.message)
         return LocalStream(self._node.sessions.open(caller))
@@ -160,12 +166,13 @@ class Gateway:
     def _requester(self, caller: RemoteCaller) -> Requester:
         # Only rejections for lack of a permission are audited, and a command's origin is stored in
         # the log, so it is omitted where auth is impossible.
-        may_be_audited = bool(self._node.config.tls_certificate)
+        may_be_audited = self._own_caller.is_encrypted
         return Requester(
             caller.address,
             self._guard.identity(caller),
             self._origin(caller) if may_be_audited else "",
             clients=self._clients,
+            reads=self._reads,
             limits=self._limits,
             tasks=self._tasks,
             level=self._level,

@@ -58,13 +58,13 @@ def checked_key(key: bytes) -> bytes:
     return as_key(key) if key.startswith(RESERVED) else key
 
 
-def get_query(request: api.GetRequest) -> wire.Query:
+def get_query(request: api.GetRequest, is_stale: bool) -> wire.Query:
     """Return the query for a Get."""
     query = wire.Query()
     query.get.key = checked_key(request.key)
     if request.revision:
         query.get.revision = request.revision
-    if request.HasField("max_staleness_ms"):
+    if is_stale:
         query.consistency = wire.Query.STALE
         query.staleness_ms_max = request.max_staleness_ms
     return query
