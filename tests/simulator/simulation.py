@@ -206,7 +206,7 @@ def report_on(seed: int, simulation: Simulation, run: Callable[[], None]) -> Rep
         finally:
             simulation.close()
     except Exception as failure:  # noqa: BLE001 - a finding
-        report.failure = f"{type(failure).__name__}: {failure}"
+        report.failure = _summary_of(failure)
         report.details = traceback.format_exc()
     report.operations = sum(client.completed for client in cluster.clients)
     report.unknown = sum(client.unknown for client in cluster.clients)
@@ -218,3 +218,10 @@ def report_on(seed: int, simulation: Simulation, run: Callable[[], None]) -> Rep
     report.facts |= dict(sorted(cluster.faults.items()))
     report.virtual_ms = simulation.scheduler.now // MILLISECOND
     return report
+
+
+def _summary_of(failure: BaseException) -> str:
+    """Return the type and message of `failure`, or of each distinct exception in a group."""
+    if isinstance(failure, BaseExceptionGroup):
+        return "; ".join(dict.fromkeys(map(_summary_of, failure.exceptions)))
+    return f"{type(failure).__name__}: {failure}"

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.simulator.__main__ import main
+from tests.simulator.options import draw_options
 from tests.simulator.selection import selected
-from tests.simulator.simulation import replay_command, run_seed
+from tests.simulator.simulation import Simulation, replay_command, report_on, run_seed
 from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 
 pytestmark = pytest.mark.timeout(600)
@@ -74,3 +75,12 @@ def test_timeline_shows_starts_leaders_and_convergence(capsys: pytest.CaptureFix
     assert "start, boot 1" in timeline
     assert "role=leader" in timeline
     assert "converged" in timeline
+
+
+def test_report_of_an_exception_group_names_the_inner_exceptions() -> None:
+    def fail() -> None:
+        inner = ExceptionGroup("inner", [ValueError("first"), ValueError("first")])
+        raise ExceptionGroup("outer", [inner, TypeError("second")])
+
+    report = report_on(1, Simulation(1, draw_options(1)), fail)
+    assert report.failure == "ValueError: first; TypeError: second"
