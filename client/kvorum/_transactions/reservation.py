@@ -52,24 +52,24 @@ class Reservation:
         *earlier, last = self._parts
         # All clients queue in ascending order of groups, so reservations cannot deadlock. Other
         # commands are held up only when this client is first in all of its queues.
-        for count, group in enumerate(earlier):
-            if not await self._wait(group, earlier[:count], hold_seconds, deadline, activate=False):
+        for group in earlier:
+            if not await self._wait(group, hold_seconds, deadline, activate=False):
                 return False
-        if not await self._wait(last, earlier, hold_seconds, deadline, activate=True):
+        if not await self._wait(last, hold_seconds, deadline, activate=True):
             return False
-        waits = (self._wait(one, [last], hold_seconds, deadline, activate=True) for one in earlier)
+        waits = (self._wait(one, hold_seconds, deadline, activate=True) for one in earlier)
         return all(await asyncio.gather(*waits))
 
     async def _wait(
-        self, group: int, held: list[int], hold_seconds: float, deadline: float, *, activate: bool
+        self, group: int, hold_seconds: float, deadline: float, *, activate: bool
     ) -> bool:
-        """Return whether `group` grants the request in time; renew the `held` groups meanwhile."""
+        """Return whether `group` grants the request in time; renew the other grants meanwhile."""
         loop, route = asyncio.get_running_loop(), self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
         while loop.time() < deadline:
             if loop.time() - self._renewed_at > hold_seconds / 4:
                 self._renewed_at = loop.time()
-                self._send(held, hold_seconds)
+                self._send(sorted(self._granted - {group}), hold_seconds)
             self._requested.add(group)
             try:
                 await self._caller.query(route, query, VALIDATED, deadline - loop.time())

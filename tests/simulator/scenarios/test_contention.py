@@ -156,6 +156,28 @@ def test_client_reserves_keys_only_from_level_5(level, is_granted):
     run_processes(program, **{**LAN, "config": Config(initial_level=level)})
 
 
+def test_reservation_keeps_its_place_in_all_groups_while_it_waits_in_one():
+    async def program(process):
+        async with process.client() as kv:
+            keys = {(await kv.partition_of(key)).group: key for key in map(str, range(30))}
+            await kv.put_many(dict.fromkeys(keys.values(), "0"))
+            parts = {group: TransactionPart() for group in keys}
+            for group, part in parts.items():
+                part.reads.add(key=keys[group].encode())
+                part.writes.add().put.key = keys[group].encode()
+            reservation, deadline = Reservation(kv._caller, parts), process.loop.time() + 5
+            acquiring = asyncio.create_task(reservation.acquire(0.5, deadline))
+            await asyncio.sleep(0)
+            # A backup goes first in group 1, after the reservation has been queued there.
+            backup = Reservation(kv._caller, {1: TransactionPart(everything=True)})
+            assert await backup.acquire(2.0, deadline)
+            assert await acquiring
+            assert process.loop.time() > deadline - 3.1
+            assert await reservation.acquire(0.5, deadline)
+
+    run_processes(program, **LAN, partitions=3)
+
+
 def test_transactions_that_write_a_key_named_after_a_counter_all_commit():
     async def order(t):
         await add_one(t)
