@@ -78,8 +78,8 @@ class QueueEntry:
 
     # Reservations only.
     activated_at: int = 0
-    barrier: int = 0
-    """The last log index at activation. Commands up to it ignored this reservation."""
+    barrier: int | None = None
+    """The last log index when its turn started. Commands up to it may not have yielded."""
     is_released: bool = False
 
     @property
@@ -226,16 +226,18 @@ class LockQueue:
                 )
         is_first = self._is_first(entry, log_time)
         if is_first and request.activate and not entry.rank:
-            self._last_position += 1
-            entry.rank, entry.activated_at = self._last_position, log_time
-            entry.barrier = last_index
+            entry.rank, entry.activated_at = self._next_position(), log_time
         end = entry.seen_at + self._transaction_ms_max
         if entry.rank:
             end = entry.activated_at + RESERVATION_MS_MAX
         entry.until = min(log_time + request.hold_ms, end)
         if not is_first or not request.activate:
             return is_first
-        if applied >= entry.barrier and self._is_unlocked(entry, log_time):
+        if self._has_predecessor(entry, log_time):
+            entry.barrier = None
+        elif entry.barrier is None:
+            self._start_turn(entry, log_time, last_index)
+        if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
         if self._meets_abandoned_lock(entry.footprint, log_time):
             self._remove(entry)
@@ -258,13 +260,24 @@ class LockQueue:
             for entry in self._candidates(own.footprint)
         )
 
-    def _is_unlocked(self, entry: QueueEntry, log_time: int) -> bool:
-        """Return whether `entry`'s keys are unlocked and no earlier request waits for them."""
-        if any(
-            entry.footprint.conflicts_with(other.footprint)
-            for other in self._ahead(entry.footprint, entry, log_time)
-        ):
-            return False
+    def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
+        """Return whether a conflicting waiter or active reservation has priority over `own`."""
+        return any(
+            own.footprint.conflicts_with(entry.footprint)
+            for entry in self._ahead(own.footprint, own, log_time)
+        )
+
+    def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
+        """Make all conflicting commands after the log index `last_index` yield to `own`."""
+        own.barrier = last_index
+        for entry in self._candidates(own.footprint):
+            # The client of an expired entry may still retry, and its old rank would let it pass.
+            is_expired = entry.rank and entry.until < log_time
+            if is_expired and own.footprint.conflicts_with(entry.footprint):
+                entry.position = entry.rank = self._next_position()
+
+    def _is_unlocked(self, entry: QueueEntry) -> bool:
+        """Return whether no lock conflicts with the keys of `entry`."""
         (reads, writes, _), locks = entry.footprint, self._locks
         return (
             all(map(locks.may_read, reads.keys))
@@ -361,8 +374,7 @@ class LockQueue:
         size = footprint.size_bytes()
         if len(self._entries) >= ENTRIES_MAX or self._key_bytes + size > KEY_BYTES_MAX:
             return None
-        self._last_position += 1
-        entry = self._entries[name] = QueueEntry(name, footprint, self._last_position, log_time)
+        entry = self._entries[name] = QueueEntry(name, footprint, self._next_position(), log_time)
         self._key_bytes += size
         self._waiters += not entry.is_reservation
         for key in _keys_of(footprint):
@@ -370,6 +382,10 @@ class LockQueue:
         if footprint.reads.ranges or footprint.writes.ranges:
             self._with_ranges[name] = entry
         return entry
+
+    def _next_position(self) -> int:
+        self._last_position += 1
+        return self._last_position
 
     def _remove(self, entry: QueueEntry) -> None:
         if not entry.is_released:

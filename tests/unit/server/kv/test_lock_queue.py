@@ -251,6 +251,35 @@ def test_client_that_cannot_reserve_keeps_its_turn_until_it_commits(partition):
     assert not partition.reserve("b", stale)
 
 
+def test_expired_waiter_yields_to_granted_reservation_and_gets_the_next_turn(partition):
+    part = partition.updates(b"k")
+    for name in "abc":
+        partition.reserve(name, part, hold_ms=2000)
+    assert partition.code(prepare("old 1", part)) == LOCKED
+    partition.reserve("a", part, hold_ms=0)
+    partition.stamp += WAIT_MS_MIN + 1
+    assert not partition.reserve("b", part)
+    assert partition.code(prepare("old 2", part)) == LOCKED
+    assert partition.code(prepare("old 3", part)) == LOCKED
+    partition.reserve("b", part, hold_ms=0)
+    assert partition.reserve("c", part) == LOCKED
+    assert not partition.code(prepare("old 4", part))
+
+
+def test_reservation_waits_for_commands_admitted_during_the_turn_of_a_waiter(partition):
+    part = partition.updates(b"k")
+    for name in "ab":
+        partition.reserve(name, part, hold_ms=2000)
+    assert partition.code(put(b"k")) == LOCKED
+    partition.reserve("a", part, hold_ms=0)
+    applied = partition.machine.status().applied_index
+    assert partition.reserve("b", part, hold_ms=2000, last_index=applied) == LOCKED
+    partition.stamp += WAIT_MS_MIN + 1
+    assert partition.reserve("b", part, last_index=applied + 1) == LOCKED
+    partition.put(b"k", b"in flight")
+    assert not partition.reserve("b", part, last_index=applied + 5)
+
+
 def test_renewal_of_lost_reservation_is_rejected(partition):
     part = partition.updates(b"k")
     partition.reserve("a", part)
