@@ -1,0 +1,44 @@
+"""Backpressure between a queued stream and a real connection."""
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.frame_stream import QueuedStream
+from kvorum_server.transport.node_tls import DIALS
+from kvorum_server.transport.stream_tasks import drive
+from tests.unit.server.transport.listener_setup import listening
+
+FRAME = bytes(256 << 10)
+FRAMES = 400
+
+
+class OneFramePerItem(QueuedStream[bytes]):
+    def receive(self, data: bytes) -> None:
+        """Ignore the client's frames."""
+
+    def frames(self) -> list[bytes]:
+        return self.take()
+
+
+@pytest.mark.parametrize("dial", DIALS.values(), ids=DIALS)
+async def test_single_frames_stay_queued_while_the_client_does_not_read(dial: Callable) -> None:
+    """Only queued items count against a client's limits, so the transport must not absorb them."""
+    stream, has_started = OneFramePerItem(), asyncio.Event()
+
+    async def serve(context: ServicerContext) -> None:
+        has_started.set()
+        await drive(stream, context, lambda _: None)
+
+    async with listening({"Test/Flood": serve}) as address:
+        client = await dial(address, "Test/Flood")
+        await client.write(b"start")
+        await has_started.wait()
+        for _ in range(FRAMES):
+            stream.put(FRAME, len(FRAME))
+            for _ in range(5):
+                await asyncio.sleep(0)
+        assert stream.waiting_bytes > FRAMES * len(FRAME) // 2
+        await client.close()
