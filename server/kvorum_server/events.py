@@ -3,6 +3,8 @@
 The production shell (``node/``) and the simulator both drive a ReplicaManager through these values,
 so the simulator tests the code that runs in production. The shell also reads the manager's state
 directly, for example to report status.
+
+The classes that every request creates are not frozen, because frozen dataclasses are slow to build.
 """
 
 from dataclasses import dataclass, field
@@ -29,7 +31,7 @@ class Ticked:
     """The size of the volume; 0 = unknown."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Received:
     """Envelopes from a peer, in the order it sent them."""
 
@@ -53,7 +55,7 @@ class PeerDisconnected:
     peer: NodeId
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Proposed:
     """Commands of a client for one group: an encoded CommandBatch, one id per submission."""
 
@@ -67,7 +69,7 @@ class Proposed:
     """The requesting user, if auth is enabled."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Queried:
     """Queries of a client for one group, one id each."""
 
@@ -113,7 +115,7 @@ class BackpressureOff:
     connection: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Appended:
     """All writes up to this number are durable."""
 
@@ -187,7 +189,7 @@ Event = (
 # --- Effects ---
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Write:
     """Records for the write-ahead log. Writes may share one sync but are never reordered."""
 
@@ -195,7 +197,7 @@ class Write:
     records: tuple[Record, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Reply:
     """Encoded Results for one client connection and group, in the order of ``ids``."""
 
@@ -254,24 +256,22 @@ class Served:
     refused: int = 0
 
 
-@dataclass(slots=True)
 class Effects:
-    """The work that the shell must do after a turn, in the order of the fields."""
+    """The work that the shell must do after a batch of events, in the order of the attributes."""
 
-    messages: dict[NodeId, list[Envelope]] = field(default_factory=dict)
-    """Safe to send immediately. A message that depends on a write appears only once that is
-    durable.
-    """
-    append: Write | None = None
-    replies: list[Reply] = field(default_factory=list)
-    watched: list[Watched] = field(default_factory=list)
-    flush: int | None = None
-    """If set, flush the engine in a thread and then report Flushed with this number."""
-    transitions: list[Transition] = field(default_factory=list)
-    served: list[Served] = field(default_factory=list)
-    acts: list[AuditRecord] = field(default_factory=list)
-    """Records for the audit log."""
-    refusals: dict[int, int] = field(default_factory=dict)
-    """Number of rejected client requests, by error code."""
-    again: bool = False
-    """Whether work remains (a scan, snapshot or backlog) that needs a turn even without events."""
+    def __init__(self) -> None:
+        self.messages: dict[NodeId, list[Envelope]] = {}
+        """Messages to send now. One that depends on a log write appears once that is durable."""
+        self.append: Write | None = None
+        self.replies: list[Reply] = []
+        self.watched: list[Watched] = []
+        self.flush: int | None = None
+        """If set, flush the engine in a thread and then report Flushed with this number."""
+        self.transitions: list[Transition] = []
+        self.served: list[Served] = []
+        self.acts: list[AuditRecord] = []
+        """Records for the audit log."""
+        self.refusals: dict[int, int] = {}
+        """Number of rejected client requests, by error code."""
+        self.again = False
+        """Whether work remains (a scan, snapshot or unapplied entries) even without new events."""

@@ -46,7 +46,7 @@ class UnknownLevel(StorageError):
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class MachineStatus:
     """Metrics for status pages. Log time is in milliseconds; the catalog's revisions are 0."""
 

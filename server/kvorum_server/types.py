@@ -7,12 +7,15 @@ paper (Ongaro and Ousterhout, 2014); in Multi-Paxos code, a ballot is a ``term``
 A *group* is identified by a number (0 is the catalog). A *replica* id is never reused in its group
 and is bound to one node *identity* (64 random bits). A node that loses its disk returns with a new
 identity and therefore a new replica id, so it can never vote as the old replica.
+
+The classes that every request creates have a hand-written ``__init__``, because mypyc does not
+compile generated ones. Their fields are ``Final`` instead of frozen.
 """
 
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvorum_proto import peer_pb2
 
@@ -34,7 +37,7 @@ class EntryKind(enum.IntEnum):
     CONFIGURATION = 2
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Entry:
     """A log entry. A COMMANDS entry contains one turn's commands for one group.
 
@@ -42,12 +45,22 @@ class Entry:
     feature level at which the payload must be applied.
     """
 
-    index: int
-    term: int
-    kind: EntryKind
-    stamp: int
-    level: int
-    payload: bytes
+    index: Final[int]
+    term: Final[int]
+    kind: Final[EntryKind]
+    stamp: Final[int]
+    level: Final[int]
+    payload: Final[bytes]
+
+    def __init__(
+        self, index: int, term: int, kind: EntryKind, stamp: int, level: int, payload: bytes
+    ) -> None:
+        self.index = index
+        self.term = term
+        self.kind = kind
+        self.stamp = stamp
+        self.level = level
+        self.payload = payload
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,18 +289,32 @@ class LogResponse:
     commit: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class AppendRequest:
     """AppendEntries of the Raft paper; without entries it is a probe."""
 
-    term: int
-    previous_index: int
-    previous_term: int
-    entries: tuple[Entry, ...]
-    commit: int
+    term: Final[int]
+    previous_index: Final[int]
+    previous_term: Final[int]
+    entries: Final[tuple[Entry, ...]]
+    commit: Final[int]
+
+    def __init__(
+        self,
+        term: int,
+        previous_index: int,
+        previous_term: int,
+        entries: tuple[Entry, ...],
+        commit: int,
+    ) -> None:
+        self.term = term
+        self.previous_index = previous_index
+        self.previous_term = previous_term
+        self.entries = entries
+        self.commit = commit
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class AppendResponse:
     """The response to an AppendRequest.
 
@@ -296,12 +323,28 @@ class AppendResponse:
     (``hint_index``, ``hint_term``) estimates the last position at which the logs match.
     """
 
-    term: int
-    accepted: bool
-    matched_index: int = 0
-    refused_index: int = 0
-    hint_index: int = 0
-    hint_term: int = 0
+    term: Final[int]
+    accepted: Final[bool]
+    matched_index: Final[int]
+    refused_index: Final[int]
+    hint_index: Final[int]
+    hint_term: Final[int]
+
+    def __init__(
+        self,
+        term: int,
+        accepted: bool,
+        matched_index: int = 0,
+        refused_index: int = 0,
+        hint_index: int = 0,
+        hint_term: int = 0,
+    ) -> None:
+        self.term = term
+        self.accepted = accepted
+        self.matched_index = matched_index
+        self.refused_index = refused_index
+        self.hint_index = hint_index
+        self.hint_term = hint_term
 
 
 @dataclass(frozen=True, slots=True)
@@ -315,7 +358,7 @@ class ReadRound:
 NO_ROUND = ReadRound()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
@@ -323,23 +366,55 @@ class HeartbeatRequest:
     ``log_time`` is the group's log time; release 0.1 sends 0.
     """
 
-    term: int
-    commit: int
-    round: ReadRound = NO_ROUND
-    echo: int = 0
-    disk_full: bool = False
-    log_time: int = 0
+    term: Final[int]
+    commit: Final[int]
+    round: Final[ReadRound]
+    echo: Final[int]
+    disk_full: Final[bool]
+    log_time: Final[int]
+
+    def __init__(
+        self,
+        term: int,
+        commit: int,
+        round: ReadRound = NO_ROUND,
+        echo: int = 0,
+        disk_full: bool = False,
+        log_time: int = 0,
+    ) -> None:
+        self.term = term
+        self.commit = commit
+        self.round = round
+        self.echo = echo
+        self.disk_full = disk_full
+        self.log_time = log_time
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class HeartbeatResponse:
-    term: int
-    round: ReadRound = NO_ROUND
-    sent_at: int = 0
-    disk_full: bool = False
-    watched: bool = False
-    rebuilding: bool = False
+    term: Final[int]
+    round: Final[ReadRound]
+    sent_at: Final[int]
+    disk_full: Final[bool]
+    watched: Final[bool]
+    rebuilding: Final[bool]
     """Whether the sender has lost its state. Release 0.1.0 does not report this."""
+
+    def __init__(
+        self,
+        term: int,
+        round: ReadRound = NO_ROUND,
+        sent_at: int = 0,
+        disk_full: bool = False,
+        watched: bool = False,
+        rebuilding: bool = False,
+    ) -> None:
+        self.term = term
+        self.round = round
+        self.sent_at = sent_at
+        self.disk_full = disk_full
+        self.watched = watched
+        self.rebuilding = rebuilding
 
 
 @dataclass(frozen=True, slots=True)
@@ -469,14 +544,22 @@ Message = (
 """Everything an envelope may carry."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Envelope:
     """A message with its group, source replica and target replica."""
 
-    group: GroupId
-    source_replica: ReplicaId
-    target_replica: ReplicaId
-    message: Message
+    group: Final[GroupId]
+    source_replica: Final[ReplicaId]
+    target_replica: Final[ReplicaId]
+    message: Final[Message]
+
+    def __init__(
+        self, group: GroupId, source_replica: ReplicaId, target_replica: ReplicaId, message: Message
+    ) -> None:
+        self.group = group
+        self.source_replica = source_replica
+        self.target_replica = target_replica
+        self.message = message
 
 
 class OperatorLog(Protocol):

@@ -7,7 +7,7 @@ must follow one rule: *a Ready's entries and hard state must be durable before i
 """
 
 import enum
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Protocol
 
 from kvorum_server.types import Configuration, ConsensusMessage, Entry, HardState, ReplicaId
@@ -30,7 +30,7 @@ class Randomness(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ReadReady:
     """The reads of ``token`` may be served once ``index`` is applied; None: leadership is lost."""
 
@@ -52,32 +52,43 @@ class RoleChange:
 class Ready:
     """One turn's output of a consensus core."""
 
-    hard_state: HardState | None = None
-    entries: list[Entry] = field(default_factory=list)
+    hard_state: HardState | None
+    entries: list[Entry]
     """Entries to write to the write-ahead log together with ``hard_state``, in Ready order. Once
     they are durable, the caller calls ``appended(index, term)`` for the last entry, if any.
     """
-    messages: list[tuple[ReplicaId, ConsensusMessage]] = field(default_factory=list)
+    messages: list[tuple[ReplicaId, ConsensusMessage]]
     """Messages to send immediately. A leader replicates in parallel with its own fsync."""
-    messages_after_append: list[tuple[ReplicaId, ConsensusMessage]] = field(default_factory=list)
+    messages_after_append: list[tuple[ReplicaId, ConsensusMessage]]
     """Messages to send once this Ready's write is durable and ``appended`` has been called.
 
     They are dropped if the term has changed by then. If this Ready has no write, they wait for the
     latest earlier write, or are sent immediately if that is already durable. A message addressed to
     the replica itself, such as a candidate's own vote, is passed to ``step``.
     """
-    committed: list[Entry] = field(default_factory=list)
+    committed: list[Entry]
     """Entries that are committed *and* locally durable, each delivered once and in order. The
     caller applies them and then calls ``applied(index)``.
     """
-    reads: list[ReadReady] = field(default_factory=list)
-    snapshot_targets: list[ReplicaId] = field(default_factory=list)
+    reads: list[ReadReady]
+    snapshot_targets: list[ReplicaId]
     """Replicas that need a snapshot, because the entries that they lack are compacted.
 
     A transfer is complete when the replica's ``matched`` reaches the snapshot's index. The caller
     reports a transfer that times out with ``snapshot_failed``.
     """
-    transitions: list[RoleChange] = field(default_factory=list)
+    transitions: list[RoleChange]
+
+    def __init__(self) -> None:
+        # Hand-written for speed: mypyc does not compile generated constructors.
+        self.hard_state = None
+        self.entries = []
+        self.messages = []
+        self.messages_after_append = []
+        self.committed = []
+        self.reads = []
+        self.snapshot_targets = []
+        self.transitions = []
 
 
 class ProposeRefusal(enum.Enum):

@@ -204,12 +204,12 @@ class ReplicaManager:
         Messages that depend on a write stay in ``_writes`` until the shell reports ``Appended``.
         """
         outbox = Outbox(
-            budget=TurnBudget.of(self.config),
+            budget=TurnBudget(self.config),
             auditor=self._auditor,
-            records=self._replicas.take_unwritten(),
             moment=moment,
             arrived_at=moment - waited,
         )
+        outbox.records = self._replicas.take_unwritten()
         self._now = now
         self._level = self.directory.level
         for replica in self._active.values():
@@ -508,7 +508,8 @@ class ReplicaManager:
                 self._activate(replica)
 
     def _effects(self, outbox: Outbox) -> Effects:
-        effects = Effects(append=self._writes.begin(outbox))
+        effects = Effects()
+        effects.append = self._writes.begin(outbox)
         self._checkpoints.count(outbox.records)
         effects.flush = self._checkpoints.begin()
         outbox.into(effects)

@@ -14,7 +14,7 @@ from kvorum_server.events import Write
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PendingWrite:
     """A write in flight, with the messages and actions to release once it is durable."""
 

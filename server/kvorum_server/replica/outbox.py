@@ -5,7 +5,7 @@ can then send one frame to each, regardless of the number of groups and requests
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import Result
 from kvorum_server.auth.auditor import Auditor
@@ -48,7 +48,7 @@ can catch up.
 """
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SendAfterSync:
     """A replica's pending write, and the messages to send once it is durable."""
 
@@ -60,57 +60,52 @@ class SendAfterSync:
     messages: list[tuple[ReplicaId, ConsensusMessage]]
 
 
-@dataclass(slots=True)
 class TurnBudget:
-    """The work that a turn may still do without delaying heartbeats.
+    """The work that one batch of events may still cause without delaying heartbeats.
 
-    All groups of the node share the budget. Work that does not fit continues in the next turn.
+    All groups of the node share the budget. Work that does not fit continues with the next batch.
     """
 
-    commands: int
-    """Commands to apply. Keys visited by range operations also count."""
-    points: int
-    """Single keys to read."""
-    rows: int
-    """Rows to read for ranges."""
-    reply_bytes: int
-    """Bytes of query results."""
-    watch_effort: int
-    """Events to examine and deliver for watches."""
-
-    @classmethod
-    def of(cls, config: Config) -> "TurnBudget":
-        """Return the full budget for a new turn."""
-        return cls(
-            commands=config.apply_commands_max,
-            points=config.apply_commands_max,
-            rows=SLICES_PER_TURN * config.scan_slice_rows,
-            reply_bytes=config.turn_reply_bytes_max,
-            watch_effort=WATCHING_PER_TURN * config.apply_commands_max,
-        )
+    def __init__(self, config: Config) -> None:
+        self.commands = config.apply_commands_max
+        """Commands to apply. Keys visited by range operations also count."""
+        self.points = config.apply_commands_max
+        """Single keys to read."""
+        self.rows = SLICES_PER_TURN * config.scan_slice_rows
+        """Rows to read for ranges."""
+        self.reply_bytes = config.turn_reply_bytes_max
+        """Bytes of query results."""
+        self.watch_effort = WATCHING_PER_TURN * config.apply_commands_max
+        """Events to examine and deliver for watches."""
 
 
-@dataclass(slots=True)
 class Outbox:
-    """The output of one turn so far, and its remaining budget."""
+    """Collects the output of one ``ReplicaManager.turn`` call, and holds its work budget."""
 
-    urgent: dict[NodeId, list[Envelope]] = field(default_factory=dict)
-    messages: dict[NodeId, list[Envelope]] = field(default_factory=dict)
-    records: list[Record] = field(default_factory=list)
-    held: list[SendAfterSync] = field(default_factory=list)
-    replies: dict[tuple[int, GroupId], Reply] = field(default_factory=dict)
-    watchers: dict[int, Watched] = field(default_factory=dict)
-    transitions: list[Transition] = field(default_factory=list)
-    when_durable: list[Callable[[], None]] = field(default_factory=list)
-    """Callbacks to run once this turn's write is durable."""
-    budget: TurnBudget = field(default_factory=lambda: TurnBudget.of(Config()))
-    moment: float = 0.0
-    """The time of the turn; see ``ReplicaManager.turn``."""
-    arrived_at: float = 0.0
-    """The arrival time of the turn's first event."""
-    served: ServedRequests = field(default_factory=ServedRequests)
-    refusals: dict[int, int] = field(default_factory=dict)
-    auditor: Auditor = field(default_factory=lambda: Auditor((), is_on=False))
+    def __init__(
+        self,
+        budget: TurnBudget | None = None,
+        auditor: Auditor | None = None,
+        moment: float = 0.0,
+        arrived_at: float = 0.0,
+    ) -> None:
+        self.budget = TurnBudget(Config()) if budget is None else budget
+        self.auditor = Auditor((), is_on=False) if auditor is None else auditor
+        self.moment = moment
+        """The time in seconds at which the batch of events is processed; used for metrics."""
+        self.arrived_at = arrived_at
+        """The time in seconds at which the first event of the batch arrived."""
+        self.urgent: dict[NodeId, list[Envelope]] = {}
+        self.messages: dict[NodeId, list[Envelope]] = {}
+        self.records: list[Record] = []
+        self.held: list[SendAfterSync] = []
+        self.replies: dict[tuple[int, GroupId], Reply] = {}
+        self.watchers: dict[int, Watched] = {}
+        self.transitions: list[Transition] = []
+        self.when_durable: list[Callable[[], None]] = []
+        """Callbacks to run once ``records`` are durable."""
+        self.served = ServedRequests()
+        self.refusals: dict[int, int] = {}
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
         """Queue an envelope that can be sent immediately."""

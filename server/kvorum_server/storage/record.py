@@ -116,7 +116,7 @@ class ReplicaCreated:
     configuration: Configuration
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, for speed: every write creates one
 class EntriesAppended:
     """One or more contiguous entries. They replace any entries from their first index on."""
 
@@ -125,7 +125,7 @@ class EntriesAppended:
     entries: tuple[Entry, ...]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, for speed: every write creates one
 class HardStateChanged:
     """The replica's term, vote or commit index changed."""
 

@@ -116,7 +116,7 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
     return start, prefix + escape(range_end)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, for speed: every write creates one
 class MetaRow:
     """A state machine's log position, log time (ms) and revisions (0 if it has none).
 

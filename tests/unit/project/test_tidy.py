@@ -27,10 +27,9 @@ ENTRY_POINTS = {
     "kvorum",
     "kvorum_cli.main",
     "kvorum_server.__main__",
-    "kvorum_server.native_value",
     "kvorum_server.storage.memory",
 }
-"""Modules imported or run externally: by users, console scripts, compiled code or the simulator."""
+"""Modules imported or run externally: by users, console scripts or the simulator."""
 
 RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
 """Modules whose tests run them as a process instead of importing them."""

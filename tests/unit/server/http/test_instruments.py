@@ -10,6 +10,13 @@ from kvorum_server.replica.timing import LogMoments
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, get, put
 
 
+def effects_with(**attributes: object) -> Effects:
+    effects = Effects()
+    for name, value in attributes.items():
+        setattr(effects, name, value)
+    return effects
+
+
 def test_requests_are_counted_by_operation_and_outcome() -> None:
     machine = alone()
     machine.propose(put(b"a", b"1"), put(b"b", b"x"))
@@ -23,7 +30,7 @@ def test_requests_are_counted_by_operation_and_outcome() -> None:
         ("get", 1, 0),
     }
     instruments = Instruments()
-    instruments.record_turn(Effects(served=served, refusals={wire.MALFORMED: 1}), 99.0, 99.5)
+    instruments.record_turn(effects_with(served=served, refusals={wire.MALFORMED: 1}), 99.0, 99.5)
     assert dict(instruments.outcomes) == {
         ("put", "ok"): 2,
         ("increment", "refused"): 1,
@@ -109,18 +116,18 @@ def test_elections_and_new_leaders_are_counted() -> None:
 
     instruments = Instruments()
     changes = [role(Role.CANDIDATE, 0), role(Role.LEADER, 1), role(Role.FOLLOWER, 0)]
-    instruments.record_turn(Effects(transitions=[*changes, role(Role.FOLLOWER, 1)]), 0.0, 0.0)
+    instruments.record_turn(effects_with(transitions=[*changes, role(Role.FOLLOWER, 1)]), 0.0, 0.0)
     assert (instruments.campaigns, instruments.leader_changes) == (1, 1)
-    instruments.record_turn(Effects(transitions=[role(Role.FOLLOWER, 2)]), 0.0, 0.0)
+    instruments.record_turn(effects_with(transitions=[role(Role.FOLLOWER, 2)]), 0.0, 0.0)
     assert instruments.leader_changes == 2
 
 
 def test_activity_is_kept_for_limited_number_of_intervals() -> None:
     instruments = Instruments()
     served = Served(GROUP, "put", 0.0, 0.0, 0.0, 0.0, wire.Submission(), 100)
-    instruments.record_turn(Effects(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)
+    instruments.record_turn(effects_with(served=[served], refusals={wire.BUSY: 7}), 0.0, 0.004)
     activity = ActivityLog(instruments, now=100.0)
-    instruments.record_turn(Effects(served=[served], refusals={wire.BUSY: 5}), 0.0, 0.004)
+    instruments.record_turn(effects_with(served=[served], refusals={wire.BUSY: 5}), 0.0, 0.004)
     activity.update(100.0 + INTERVAL_SECONDS / 2)
     assert activity.recent(103.0) == []
     activity.update(100.0 + INTERVAL_SECONDS)
