@@ -1,4 +1,4 @@
-"""The inputs (events) and outputs (effects) of a turn: ``effects = manager.turn(now, events)``.
+"""The inputs (events) and outputs (effects) of ``ReplicaManager.turn``, the I/O-free core.
 
 The production shell (``node/``) and the simulator both drive a ReplicaManager through these values,
 so the simulator tests the code that runs in production. The shell also reads the manager's state
@@ -22,7 +22,7 @@ from kvorum_server.types import Envelope, GroupId, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """A tick has passed. ``free_bytes`` is the most recently measured free disk space."""
+    """The periodic timer has fired. ``free_bytes`` is the last measured free disk space."""
 
     free_bytes: int
     engine_is_behind: bool = False
@@ -33,7 +33,7 @@ class Ticked:
 
 @dataclass(slots=True)
 class Received:
-    """Envelopes from a peer, in the order it sent them."""
+    """Messages from another node, in the order in which that node sent them."""
 
     peer: NodeId
     envelopes: tuple[Envelope, ...]
@@ -71,7 +71,7 @@ class Proposed:
 
 @dataclass(slots=True)
 class Queried:
-    """Queries of a client for one group, one id each."""
+    """Read requests of a client for one group, with one request id per query."""
 
     connection: int
     group: GroupId
@@ -117,14 +117,14 @@ class BackpressureOff:
 
 @dataclass(slots=True)
 class Appended:
-    """All writes up to this number are durable."""
+    """All writes to the write-ahead log up to number ``write`` are durable."""
 
     write: int
 
 
 @dataclass(frozen=True, slots=True)
 class Flushed:
-    """This engine flush completed. All rows written before it was requested are durable."""
+    """A flush of the storage engine completed, so all rows written before it are durable."""
 
     flush: int
 
@@ -212,7 +212,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """A turn's output for the watches of one connection. Progress is sent after the events."""
+    """The events, progress notifications and errors to send to one connection's watches."""
 
     connection: int
     events: list[tuple[int, bytes]] = field(default_factory=list)
@@ -226,7 +226,7 @@ class Watched:
 
 @dataclass(frozen=True, slots=True)
 class Transition:
-    """A state change for the shell to log."""
+    """A state change of a replica, such as a new role, to write to the operator log."""
 
     name: str
     group: GroupId
@@ -236,16 +236,16 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """Metrics for requests of one operation that arrived together and completed in this turn.
+    """Metrics for completed requests that have the same operation and arrived together.
 
-    Timestamps are those of the turns (see ``ReplicaManager.turn``); 0 = not applicable.
+    Timestamps are in seconds on the node's monotonic clock; 0 = not applicable.
     """
 
     group: GroupId
     operation: str
     arrived_at: float
     taken_at: float
-    """When a turn started to process the requests."""
+    """When the node started to process the requests."""
     durable_at: float
     """When the commands were durable on the leader's disk."""
     agreed_at: float
@@ -257,7 +257,7 @@ class Served:
 
 
 class Effects:
-    """The work that the shell must do after a batch of events, in the order of the attributes."""
+    """The I/O that a node must perform after a batch of events, in the order of the attributes."""
 
     def __init__(self) -> None:
         self.messages: dict[NodeId, list[Envelope]] = {}

@@ -39,7 +39,7 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
-    """A log entry. A COMMANDS entry contains one turn's commands for one group.
+    """A log entry. A COMMANDS entry contains a batch of client commands for one group.
 
     ``stamp`` is the log time in milliseconds and never decreases along the log. ``level`` is the
     feature level at which the payload must be applied.
@@ -106,7 +106,10 @@ class Configuration:
     members: tuple[Member, ...]
     next_replica: ReplicaId
     version: int = 0
-    """Version of the catalog placement that this follows. A leader ignores older placements."""
+    """The version of the catalog's desired placement that this configuration implements.
+
+    A leader ignores older placements.
+    """
     write_quorum: int = 0
     """Voters needed to commit a write (see ``consensus/quorum.py``); 0 = a majority."""
     _identities: dict[ReplicaId, NodeId] = field(init=False, repr=False, compare=False)
@@ -220,7 +223,7 @@ class SnapshotMeta:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Asks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6).
+    """Checks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6).
 
     It does not change the receiver's state. Here and in VoteRequest, only Multi-Paxos sets
     ``commit``.
@@ -235,7 +238,10 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """``term`` is the requested term if the pre-vote is granted, else the voter's own term."""
+    """The response to a PreVoteRequest.
+
+    ``term`` is the requested term if the pre-vote is granted, else the voter's own term.
+    """
 
     term: int
     granted: bool
@@ -280,7 +286,7 @@ class LogRequest:
 
 @dataclass(frozen=True, slots=True)
 class LogResponse:
-    """The voter's entries after (``previous_index``, ``previous_term``), up to the size limit."""
+    """The response to a LogRequest: the voter's next entries, up to a size limit."""
 
     term: int
     previous_index: int
@@ -419,7 +425,7 @@ class HeartbeatResponse:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Announces the commit index when no append would carry it. It has no response."""
+    """Sends the leader's commit index when no AppendRequest is due. It has no response."""
 
     term: int
     commit: int
@@ -471,7 +477,7 @@ class ReplicaRemoved:
 
 @dataclass(frozen=True, slots=True)
 class StateHash:
-    """The sender's state after entry ``index`` has this hash (see ``state_hash.py``)."""
+    """Reports the hash of the sender's state after entry ``index`` (see ``state_hash.py``)."""
 
     index: int
     hash: int
@@ -479,7 +485,7 @@ class StateHash:
 
 @dataclass(frozen=True, slots=True)
 class StateDamage:
-    """A quorum has this hash at ``index``. A receiver with a different hash is corrupt."""
+    """Reports the majority's state hash at ``index``. A receiver with another hash is corrupt."""
 
     term: int
     index: int
@@ -541,7 +547,7 @@ Message = (
     | GroupCall
     | GroupAnswer
 )
-"""Everything an envelope may carry."""
+"""All types of message that an Envelope can contain."""
 
 
 @dataclass(slots=True, unsafe_hash=True)

@@ -111,7 +111,8 @@ class ClientStreams:
 
     def greet(self, number: int, identity: Identity | None) -> None:
         """Count a stream that has sent its hello. Raises TooManyStreams."""
-        limit, permissions = self.config.client_connections_max, self.access.known_rights(identity)
+        limit = self.config.client_connections_max
+        permissions = self.access.known_permissions(identity)
         user = None if identity is None else identity.number
         own_max = 0 if permissions is None else self.config.user_connections_max
         reason = "user_connections_max"
@@ -209,7 +210,7 @@ class ClientStream(QueuedStream[Item]):
             return
         if self.identity is not None:
             self._check_token()
-        refusal = self._streams.access.refuse(self.identity, None)
+        refusal = self._streams.access.check_capability(self.identity, None)
         if refusal is None or refusal.code != UNAUTHENTICATED or self.dismissal is not None:
             return
         if self.identity is None:

@@ -87,7 +87,7 @@ class Logins:
             asked = WhoAmIRequest.FromString(request)
         except DecodeError:
             await context.abort(Status.INVALID_ARGUMENT, "not a WhoAmIRequest")
-        enabled, caller = self._access.counts, context.caller
+        enabled, caller = self._access.is_enforced, context.caller
         try:
             name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
         except LoginRefused as refusal:
@@ -103,7 +103,11 @@ class Logins:
         identity = self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and not caller.token:
             return "", ""
-        error = identity if isinstance(identity, Error) else self._access.refuse(identity, None)
+        error = (
+            identity
+            if isinstance(identity, Error)
+            else self._access.check_capability(identity, None)
+        )
         if error is not None:
             raise LoginRefused(status_of(error), error.message)
         if not isinstance(identity, Identity):
@@ -136,7 +140,7 @@ class Logins:
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """Return `caller` with a token for the given password. Raise LoginRefused."""
-        if not self._access.counts:
+        if not self._access.is_enforced:
             return caller
         return dataclasses.replace(
             caller, token=self.issue(await self.check(name, password, caller))
@@ -165,7 +169,7 @@ class Logins:
         )
 
     async def _check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        if not self._access.counts:
+        if not self._access.is_enforced:
             raise LoginRefused(
                 Status.FAILED_PRECONDITION,
                 "auth is not enabled in this cluster: no login is needed",

@@ -78,6 +78,6 @@ class Candidate:
             case ElectionOutcome.LOST:
                 core.become_follower(core.term, None, "refused by a quorum")
             case ElectionOutcome.WON if self.is_pre_vote:
-                core.stand_for_election(transfer=False, connection_lost=self.connection_lost)
+                core.start_election(transfer=False, connection_lost=self.connection_lost)
             case ElectionOutcome.WON:
                 core.elections.elected(core, self.votes)

@@ -19,7 +19,7 @@ from kvorum_server.consensus.log import Log
 from kvorum_server.consensus.quorum import halves
 from kvorum_server.consensus.reads import ReadRounds
 from kvorum_server.consensus.ready import (
-    ProposeRefusal,
+    ProposeRejection,
     Randomness,
     Ready,
     Role,
@@ -128,7 +128,7 @@ class ConsensusCore:
         self.watched = False
         self.rebuilding = rebuilding
         self.now_ms = 0
-        self._heard_log_time = (0, 0)
+        self._leader_log_time = (0, 0)
         """Term and log time of the latest heartbeat."""
         self.ticks = ticks
         self.disconnected: set[ReplicaId] = set()
@@ -193,7 +193,7 @@ class ConsensusCore:
                 message.term, source if from_leader else None, f"later term from {source}"
             )
         if message.term < self.term:
-            self.voter.answer_stale(source, message)
+            self.voter.respond_to_stale(source, message)
         elif isinstance(message, VoteRequest):
             self.voter.handle_vote(source, message)
         else:
@@ -212,28 +212,28 @@ class ConsensusCore:
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)
-        term, log_time = self._heard_log_time
+        term, log_time = self._leader_log_time
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
-    def hear_log_time(self, log_time: int) -> None:
+    def record_log_time(self, log_time: int) -> None:
         """Record the log time from the current leader's heartbeat. Release 0.1 sends 0."""
-        self._heard_log_time = (self.term, log_time)
+        self._leader_log_time = (self.term, log_time)
 
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
-    ) -> Entry | ProposeRefusal:
+    ) -> Entry | ProposeRejection:
         """Append an entry on the leader and return it, or return the reason for rejecting it.
 
         The entry is not yet durable or committed.
         """
         assert kind is not EntryKind.CONFIGURATION, "use reconfigure for configuration entries"
         if not isinstance(self.state, Leader):
-            return ProposeRefusal.NOT_LEADER
+            return ProposeRejection.NOT_LEADER
         return self.state.propose(kind, stamp, level, payload)
 
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
-    ) -> Entry | ProposeRefusal:
+    ) -> Entry | ProposeRejection:
         """Append a configuration entry, which takes effect immediately.
 
         The change is rejected until the previous configuration and an entry of the leader's term
@@ -242,7 +242,7 @@ class ConsensusCore:
         quorums are correct for any configuration.
         """
         if not isinstance(self.state, Leader):
-            return ProposeRefusal.NOT_LEADER
+            return ProposeRejection.NOT_LEADER
         return self.state.reconfigure(configuration, stamp, level)
 
     def read(self, token: int) -> bool:
@@ -334,7 +334,9 @@ class ConsensusCore:
         self._installed = True
         self.rebuilding = False
         if self.leader is not None:
-            self.promise(self.leader, AppendResponse(self.term, True, matched_index=meta.index))
+            self.send_after_sync(
+                self.leader, AppendResponse(self.term, True, matched_index=meta.index)
+            )
         return True
 
     def lose_state(self) -> None:
@@ -391,7 +393,7 @@ class ConsensusCore:
         )
 
     def take_messages(self) -> list[tuple[ReplicaId, ConsensusMessage]]:
-        """Drain only the messages. Replaces ``ready()`` when there is no other output."""
+        """Return and clear the queued messages. Faster than ``ready()`` without other output."""
         messages, self.output.messages = self.output.messages, []
         return messages
 
@@ -458,12 +460,12 @@ class ConsensusCore:
             self.log.bytes - self.log.bytes_after(self.commit) > limit
         )
 
-    def quorum_has_room(self) -> bool:
+    def quorum_has_space(self) -> bool:
         """Return whether the recently active replicas with free disk space form a quorum.
 
         Always True if no disk is full, or if this replica is not the leader.
         """
-        return not isinstance(self.state, Leader) or self.state.health.quorum_has_room()
+        return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
     def with_state(self) -> set[ReplicaId]:
         """Return the replicas that have a state to serve from.
@@ -476,7 +478,7 @@ class ConsensusCore:
         return set(self.log.configuration.replicas())
 
     @property
-    def hears_leader(self) -> bool:
+    def has_leader_contact(self) -> bool:
         """Whether this replica leads, or had leader contact within the maximum election timeout.
 
         Checking ``leader`` is not enough: a learner never campaigns, so it keeps a stale leader.
@@ -505,7 +507,7 @@ class ConsensusCore:
             fresh_at=(
                 self.state.fresh_at(self._applied) if isinstance(self.state, Follower) else 0
             ),
-            heard_replicas=leader.health.heard_replicas() if leader else frozenset(),
+            responsive_replicas=leader.health.responsive_replicas() if leader else frozenset(),
             full_replicas=leader.health.full_replicas() if leader else frozenset(),
             replicas_with_space=leader.health.replicas_with_space() if leader else frozenset(),
         )
@@ -535,7 +537,7 @@ class ConsensusCore:
         """Queue a message that does not depend on a write and can be sent immediately."""
         self.output.messages.append((target, message))
 
-    def promise(
+    def send_after_sync(
         self, target: ReplicaId, message: VoteResponse | AppendResponse | VoteRequest
     ) -> None:
         """Queue a message to be sent once all writes so far are durable.
@@ -582,7 +584,7 @@ class ConsensusCore:
             self.send(replica, request)
         candidate.count(self.replica, True)
 
-    def stand_for_election(self, *, transfer: bool, connection_lost: bool) -> None:
+    def start_election(self, *, transfer: bool, connection_lost: bool) -> None:
         """Start the next term as a candidate (5.2).
 
         The requests are sent only after the candidate's own vote is durable. No election, even in a
@@ -595,7 +597,7 @@ class ConsensusCore:
         self._restart_timeout()
         self.state = Candidate(self, is_pre_vote=False, connection_lost=connection_lost)
         self.record_role_change("transfer" if transfer else "pre-vote won")
-        self.promise(self.replica, self.elections.vote(self.log, self.term))
+        self.send_after_sync(self.replica, self.elections.vote(self.log, self.term))
         request = VoteRequest(
             self.term,
             self.log.last_index,
@@ -605,18 +607,18 @@ class ConsensusCore:
             self.elections.commit_to_send(self.commit),
         )
         for replica in self._other_voters():
-            self.promise(replica, request)
+            self.send_after_sync(replica, request)
 
     def become_follower(self, term: int, leader: ReplicaId | None, reason: str) -> None:
         """Become a follower of `leader` (None if unknown) in `term`."""
         assert term >= self.term, "the term must not decrease"
         assert leader != self.replica, "a replica cannot follow itself"
         if isinstance(self.state, Leader):
-            self.hear_log_time(self.state.log_time)  # in case it is elected again
+            self.record_log_time(self.state.log_time)  # in case it is elected again
             self.output.snapshot_targets.clear()
         if term > self.term:
             self._enter_term(term)
-        self.output.reads += self.reads.refuse_all()
+        self.output.reads += self.reads.reject_all()
         self.leader = leader
         self._restart_timeout()
         self.state = Follower(self)
@@ -643,7 +645,7 @@ class ConsensusCore:
         self.record_role_change("elected")
 
     def follow(self, leader: ReplicaId) -> None:
-        """Record a message from `leader`, the leader of the current term."""
+        """Follow `leader`, which has sent a message in the current term."""
         assert self.leader in (None, leader), "two leaders in one term"
         assert not isinstance(self.state, Leader), "two leaders in one term"
         self.elapsed = 0

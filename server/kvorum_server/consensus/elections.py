@@ -68,15 +68,15 @@ class Voter:
         granted = (
             request.term > core.term
             and not self._has_live_leader(request.connection_lost)
-            and self._may_help(request)
+            and self._may_vote_for(request)
         )
-        answer = PreVoteResponse(request.term if granted else core.term, granted)
-        core.send(source, answer)
+        response = PreVoteResponse(request.term if granted else core.term, granted)
+        core.send(source, response)
         if granted and self._yields_to(source, request):
             core.become_follower(core.term, None, f"yields to {source}")
         elif not granted and self._can_win_over(request):
             core.campaign(connection_lost=True)
-        elif not granted and self._can_help(source, request):
+        elif not granted and self._should_pass_on_log(source, request):
             core.campaign(
                 connection_lost=request.connection_lost, reason=f"has a log that {source} lacks"
             )
@@ -86,31 +86,31 @@ class Voter:
         core = self.core
         assert request.term == core.term, "the caller handles other terms"
         may_vote = core.vote in (0, source) and core.leader is None
-        if not (may_vote and self._may_help(request)):
+        if not (may_vote and self._may_vote_for(request)):
             core.send(source, VoteResponse(core.term, False))
             return
         assert not isinstance(core.state, Leader), "a leader has already voted for itself"
         core.vote = source
         core.elapsed = 0
-        core.promise(source, self.elections.vote(core.log, core.term))
+        core.send_after_sync(source, self.elections.vote(core.log, core.term))
 
     def disregards(self, request: VoteRequest) -> bool:
-        """Return whether to ignore `request` because a live leader did not request the election."""
+        """Return whether to ignore a vote request because the current leader is still active."""
         return (
             request.term > self.core.term
             and not request.transfer
             and self._has_live_leader(request.connection_lost)
         )
 
-    def answer_stale(self, source: ReplicaId, message: ConsensusMessage) -> None:
+    def respond_to_stale(self, source: ReplicaId, message: ConsensusMessage) -> None:
         """Send the current term to a stale leader or candidate, so that it steps down."""
         core = self.core
         term = core.term
         assert message.term < term, "expected a message of an older term"
         match message:
             case AppendRequest():
-                refused = message.previous_index
-                core.send(source, AppendResponse(term, False, refused_index=refused))
+                rejected = message.previous_index
+                core.send(source, AppendResponse(term, False, refused_index=rejected))
             case HeartbeatRequest():
                 core.send(source, HeartbeatResponse(term, sent_at=core.now_ms))
             case VoteRequest() | LogRequest():
@@ -118,7 +118,7 @@ class Voter:
             case _:
                 return
 
-    def _may_help(self, request: PreVoteRequest | VoteRequest) -> bool:
+    def _may_vote_for(self, request: PreVoteRequest | VoteRequest) -> bool:
         """Return whether this replica may vote for the candidate."""
         core = self.core
         log = core.log
@@ -158,7 +158,7 @@ class Voter:
             and not self.elections.may_lead(self.core.log, request)
         )
 
-    def _can_help(self, source: ReplicaId, request: PreVoteRequest) -> bool:
+    def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
         """Return whether this rebuilding replica should campaign to pass its log on to `source`.
 
         That is the case if `source` is a voter that cannot win because its log is behind, and this

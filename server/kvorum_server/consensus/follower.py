@@ -28,34 +28,34 @@ STEP_DOWN_TICKS_MAX = 3
 """Maximum random delay before a follower campaigns after the leader has stepped down."""
 
 
-STAND_BACK_TIMEOUTS = 3
+REBUILDING_WAIT_TIMEOUTS = 3
 """Election timeouts without a leader after which a rebuilding replica campaigns."""
 
 
 class Follower:
     """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
 
-    __slots__ = ("_answered_at", "_fresh_at", "_vouched", "core")
+    __slots__ = ("_confirmed", "_fresh_at", "_responded_at", "core")
 
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
         self._fresh_at = 0
-        self._vouched: tuple[int, int] | None = None
+        self._confirmed: tuple[int, int] | None = None
         """(commit index, time): once that index is applied, the state is current as of that time.
         """
-        self._answered_at: int | None = None
+        self._responded_at: int | None = None
 
     def fresh_at(self, applied: int) -> int:
-        """See ``Status.fresh_at``."""
-        if self._vouched is not None and self._vouched[0] <= applied:
-            self._fresh_at = max(self._fresh_at, self._vouched[1])
-            self._vouched = None
+        """Return the latest time at which the state at `applied` was known to be current, or 0."""
+        if self._confirmed is not None and self._confirmed[0] <= applied:
+            self._fresh_at = max(self._fresh_at, self._confirmed[1])
+            self._confirmed = None
         return self._fresh_at
 
     def tick(self) -> bool:
         """Campaign if the election timeout has expired. A rebuilding replica waits longer."""
         core = self.core
-        timeout = core.timeout * (STAND_BACK_TIMEOUTS if core.rebuilding else 1)
+        timeout = core.timeout * (REBUILDING_WAIT_TIMEOUTS if core.rebuilding else 1)
         if core.elapsed < timeout or not core.has_vote():
             return False
         core.campaign(connection_lost=core.leader in core.disconnected)
@@ -71,14 +71,14 @@ class Follower:
             case HeartbeatRequest():
                 core.follow(source)
                 assert isinstance(core.state, Follower), "follow() must make this a follower"
-                core.state.answer_heartbeat(source, message)
+                core.state.handle_heartbeat(source, message)
             case Committed():
                 core.follow(source)
                 assert message.commit <= core.log.last_index, "the commit index exceeds the log"
                 core.commit_to(max(core.commit, message.commit))
             case TimeoutNow() if source == core.leader and core.may_campaign():
                 # The leader requested this election, so no pre-vote is needed (thesis 3.10).
-                core.stand_for_election(transfer=True, connection_lost=False)
+                core.start_election(transfer=True, connection_lost=False)
             case LeaderStepDown() if source == core.leader:
                 core.become_follower(core.term, None, "the leader stepped down")
                 core.timeout = core.randomness.randrange(1, STEP_DOWN_TICKS_MAX + 1)
@@ -95,18 +95,18 @@ class Follower:
         if request.previous_index < core.commit:
             # A stale request, or a probe that went back too far. All logs match up to the commit
             # index.
-            core.promise(source, AppendResponse(core.term, True, matched_index=core.commit))
+            core.send_after_sync(source, AppendResponse(core.term, True, matched_index=core.commit))
             return
         if log.term_of(request.previous_index) != request.previous_term:
             hint_index, hint_term = log.agreement(request.previous_index, request.previous_term)
-            refusal = AppendResponse(
+            rejection = AppendResponse(
                 core.term,
                 False,
                 refused_index=request.previous_index,
                 hint_index=hint_index,
                 hint_term=hint_term,
             )
-            core.send(source, refusal)
+            core.send(source, rejection)
             return
         knows_commit = request.commit >= core.commit
         if request.entries and core.log_is_overlong and knows_commit:
@@ -118,7 +118,7 @@ class Follower:
         matched = request.previous_index + len(request.entries)
         assert log.term_of(matched) is not None, "cannot acknowledge a missing entry"
         core.commit_to(max(core.commit, min(request.commit, matched)))
-        core.promise(source, AppendResponse(core.term, True, matched_index=matched))
+        core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:
         """Multi-Paxos: send the elected candidate the entries that its log lacks."""
@@ -126,10 +126,10 @@ class Follower:
         log = core.log
         index, term = log.agreement(request.last_index, request.last_term)
         entries = log.slice(index + 1, core.config.append_bytes_max)
-        answer = LogResponse(core.term, index, term, entries, core.commit)
-        core.send(source, answer)
+        response = LogResponse(core.term, index, term, entries, core.commit)
+        core.send(source, response)
 
-    def answer_heartbeat(self, source: ReplicaId, request: HeartbeatRequest) -> None:
+    def handle_heartbeat(self, source: ReplicaId, request: HeartbeatRequest) -> None:
         """Respond to a heartbeat. Its commit index never exceeds the acknowledged entries.
 
         The echoed time is used only if it is between the first response to this leader and now. A
@@ -138,13 +138,13 @@ class Follower:
         core = self.core
         assert request.commit <= core.log.last_index, "the commit index exceeds the log"
         core.commit_to(max(core.commit, request.commit))
-        core.hear_log_time(request.log_time)
-        if self._answered_at is None:
-            self._answered_at = core.now_ms
-        elif self._answered_at <= request.echo <= core.now_ms:
+        core.record_log_time(request.log_time)
+        if self._responded_at is None:
+            self._responded_at = core.now_ms
+        elif self._responded_at <= request.echo <= core.now_ms:
             self.fresh_at(core.applied_index)
-            self._vouched = self._vouched or (request.commit, request.echo)
-        answer = HeartbeatResponse(
+            self._confirmed = self._confirmed or (request.commit, request.echo)
+        response = HeartbeatResponse(
             core.term,
             request.round,
             core.now_ms,
@@ -152,4 +152,4 @@ class Follower:
             core.watched,
             core.rebuilding,
         )
-        core.send(source, answer)
+        core.send(source, response)

@@ -32,12 +32,12 @@ class ReplicaHealth:
         """Check-quorum: return whether a quorum responded within the maximum election timeout."""
         return has_quorum(self._core.log.configuration, self._active())
 
-    def heard_replicas(self) -> frozenset[ReplicaId]:
+    def responsive_replicas(self) -> frozenset[ReplicaId]:
         """Return the leader and the replicas that responded within the maximum election timeout."""
         return frozenset(
             replica
             for replica in self._active()
-            if replica == self._core.replica or self._followers[replica].has_answered
+            if replica == self._core.replica or self._followers[replica].has_responded
         )
 
     def full_replicas(self) -> frozenset[ReplicaId]:
@@ -60,7 +60,7 @@ class ReplicaHealth:
         }
         return reported if self._core.rebuilding else {self._core.replica, *reported}
 
-    def quorum_has_room(self) -> bool:
+    def quorum_has_space(self) -> bool:
         """Return whether the active replicas with free disk space can commit on their own.
 
         If no disk is full, return True regardless of which replicas are active.
@@ -68,12 +68,12 @@ class ReplicaHealth:
         full_replicas = self.full_replicas()
         if not full_replicas:
             return True
-        with_room = {
+        with_space = {
             replica
             for replica in self._active() - full_replicas
             if replica == self._core.replica or self._keeps_up(self._followers[replica])
         }
-        return has_quorum(self._core.log.configuration, with_room)
+        return has_quorum(self._core.log.configuration, with_space)
 
     def _keeps_up(self, progress: Progress) -> bool:
         """Return whether a follower acknowledges entries promptly. A new leader assumes so."""
@@ -88,7 +88,9 @@ class ReplicaHealth:
     def _active(self) -> set[ReplicaId]:
         """Return this replica and the followers active within the maximum election timeout."""
         oldest = self._core.ticks - self._core.config.election_ticks_max
-        heard = {
-            replica for replica, progress in self._followers.items() if progress.heard_at > oldest
+        responsive = {
+            replica
+            for replica, progress in self._followers.items()
+            if progress.responded_at > oldest
         }
-        return heard | {self._core.replica}
+        return responsive | {self._core.replica}

@@ -11,7 +11,7 @@ from kvorum_server.consensus.health import ReplicaHealth
 from kvorum_server.consensus.log import entry_bytes
 from kvorum_server.consensus.progress import Progress, ProgressState
 from kvorum_server.consensus.quorum import has_quorum, quorum_index
-from kvorum_server.consensus.ready import ProposeRefusal
+from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.types import (
     NO_ROUND,
     AppendRequest,
@@ -35,10 +35,10 @@ STUCK_TIMEOUTS = 3
 pending entries, or without a state.
 """
 
-QUIET_TIMEOUTS = 2
-"""Maximum election timeouts of inactivity after which a leader halves its heartbeat rate."""
-QUIET_BEATS_MIN = 5
-"""The rate is halved only if the election timeout spans at least this many normal heartbeats."""
+IDLE_TIMEOUTS = 2
+"""A leader halves its heartbeat rate after this many maximum election timeouts without activity."""
+IDLE_HEARTBEATS_MIN = 5
+"""An idle leader halves its heartbeat rate only if an election timeout has this many heartbeats."""
 
 NO_OP_LEVEL = 1
 """A no-op has the same meaning at every feature level, so it never stops an older release."""
@@ -52,15 +52,15 @@ class Leader:
         self.followers: dict[ReplicaId, Progress] = {}
         self.health = ReplicaHealth(core, self.followers)
         self.uncommitted_bytes = core.log.bytes_after(core.commit)
-        self._unasked: set[ReplicaId] = set()
+        self._not_contacted: set[ReplicaId] = set()
         """Followers left out of the read round. They get a heartbeat at the next tick if needed."""
         self.transferee: ReplicaId | None = None
         self._transfer_ends_at = 0
         self._replication_due = False
-        self._vouched_index = 0
+        self._confirmed_index = 0
         self._durable = 0
         self._durable_at = self._busy_at = core.ticks
-        self._beaten_at = core.now_ms
+        self._heartbeat_at = core.now_ms
         self._track_followers()
         self.log_time = core.log_time
         """Advanced by ``ConsensusCore.at``."""
@@ -79,24 +79,24 @@ class Leader:
             core.step_down("has no state and found no successor")
             return True
         every = self.heartbeat_interval
-        was_paused = core.now_ms - self._beaten_at > (every + 1) * core.config.tick_ms
+        was_paused = core.now_ms - self._heartbeat_at > (every + 1) * core.config.tick_ms
         if core.ticks % every == 0 or was_paused:
-            self._beaten_at = core.now_ms
-            self._beat()
+            self._heartbeat_at = core.now_ms
+            self._send_heartbeats()
             return True
-        has_news = False
-        unasked, self._unasked = self._unasked, set()
+        has_sent = False
+        not_contacted, self._not_contacted = self._not_contacted, set()
         for replica, progress in self.followers.items():
             commit = min(core.commit, progress.matched)
-            if replica in unasked or progress.sent_commit < commit:
-                has_news = True
+            if replica in not_contacted or progress.sent_commit < commit:
+                has_sent = True
                 # Only heartbeats get a response, and a new leader must learn which followers have a
                 # state.
-                if replica in unasked or progress.rebuilding is None:
+                if replica in not_contacted or progress.rebuilding is None:
                     self._send_heartbeat(replica, progress)
                 else:
                     self._send_commit(replica, commit)
-        return has_news
+        return has_sent
 
     @property
     def needs_ticks(self) -> bool:
@@ -105,7 +105,7 @@ class Leader:
         That work is a leadership transfer, a read round, or sending the commit index to a follower.
         """
         core = self.core
-        if self.transferee is not None or core.rebuilding or self._unasked:
+        if self.transferee is not None or core.rebuilding or self._not_contacted:
             return True
         commit = core.commit
         return any(
@@ -122,14 +122,14 @@ class Leader:
         core, config = self.core, self.core.config
         every = config.heartbeat_ticks
         idle_ticks = 0 if self.transferee is not None else core.ticks - self._busy_at
-        is_quiet = idle_ticks > QUIET_TIMEOUTS * config.election_ticks_max
+        is_idle = idle_ticks > IDLE_TIMEOUTS * config.election_ticks_max
         return (
             2 * every
-            if is_quiet and config.election_ticks_min >= QUIET_BEATS_MIN * every
+            if is_idle and config.election_ticks_min >= IDLE_HEARTBEATS_MIN * every
             else every
         )
 
-    def _beat(self) -> None:
+    def _send_heartbeats(self) -> None:
         """Send heartbeats, or step down so that clients can find a working leader.
 
         Reads do not depend on this check; each is confirmed by a read-index round.
@@ -140,11 +140,11 @@ class Leader:
         elif self._is_stuck():
             core.step_down("its own writes do not become durable")
         else:
-            self._ask_for_freshness()
+            self._start_freshness_round()
             core.reads.confirmers = frozenset()  # other followers may be faster now
             if not self._all_caught_up():
                 self._busy_at = core.ticks
-            self._unasked.clear()
+            self._not_contacted.clear()
             for replica, progress in self.followers.items():
                 self._send_heartbeat(replica, progress)
 
@@ -174,35 +174,35 @@ class Leader:
         progress = self.followers.get(source)
         if progress is None or not isinstance(message, (AppendResponse, HeartbeatResponse)):
             return  # a non-member, or a vote that arrived after the election
-        progress.heard_at = self.core.ticks
-        progress.has_answered = True
+        progress.responded_at = self.core.ticks
+        progress.has_responded = True
         if isinstance(message, AppendResponse):
-            self._append_answered(source, progress, message)
+            self._handle_append_response(source, progress, message)
         else:
-            self._heartbeat_answered(source, progress, message)
+            self._handle_heartbeat_response(source, progress, message)
 
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
-    ) -> Entry | ProposeRefusal:
+    ) -> Entry | ProposeRejection:
         """Append an entry, unless a transfer is in progress or too much is uncommitted."""
         if self.transferee is not None or self.core.rebuilding:
-            return ProposeRefusal.TRANSFERRING
+            return ProposeRejection.TRANSFERRING
         config = self.core.config
         # Uncommitted entries cannot be compacted, so they must never make the log too long.
         too_much = self.uncommitted_bytes > min(config.log_inflight_bytes_max, config.log_bytes_max)
         if too_much or self.core.log_is_overlong:
-            return ProposeRefusal.LOG_FULL
+            return ProposeRejection.LOG_FULL
         return self._append(kind, stamp, level, payload)
 
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
-    ) -> Entry | ProposeRefusal:
+    ) -> Entry | ProposeRejection:
         """Append a configuration once the previous one and an entry of this term are committed."""
         core = self.core
         if self.transferee is not None or core.rebuilding:
-            return ProposeRefusal.TRANSFERRING
+            return ProposeRejection.TRANSFERRING
         if core.commit < max(self.first_index, core.log.configuration_index):
-            return ProposeRefusal.RECONFIGURING
+            return ProposeRejection.RECONFIGURING
         entry = self._append(EntryKind.CONFIGURATION, stamp, level, configuration.encode())
         assert core.log.configuration == configuration, "the new configuration must be active"
         self._track_followers()
@@ -216,7 +216,7 @@ class Leader:
         progress = self.followers.get(target)
         if progress is None or target not in core.log.configuration.voters:
             return False
-        silent = core.ticks - progress.heard_at >= core.config.election_ticks_min
+        silent = core.ticks - progress.responded_at >= core.config.election_ticks_min
         if self.transferee is not None or silent or progress.state is ProgressState.SNAPSHOT:
             return False
         self.transferee = target
@@ -225,7 +225,7 @@ class Leader:
         return True
 
     def has_state_again(self) -> None:
-        """Probe the followers again that needed a snapshot while this leader had no state."""
+        """Resume probing the followers that needed a snapshot while this leader had no state."""
         for replica in self.followers:
             self.snapshot_failed(replica)
 
@@ -252,9 +252,9 @@ class Leader:
         return self._replication_due and any(map(self._can_send, self.followers.values()))
 
     def flush(self) -> None:
-        """Send the turn's new entries and start one read round for all of its reads.
+        """Send the new entries, and start one read-index round for all queued reads.
 
-        Called once per turn. Entries are sent before the leader's own fsync completes.
+        Called once per batch of events. Entries are sent before the leader's own fsync completes.
         """
         core = self.core
         if self._replication_due:
@@ -264,7 +264,7 @@ class Leader:
                 self._replicate(replica, progress, requests)
         if self._may_serve_reads() and core.reads.can_start():
             self._start_round()
-            self._ask_quickest()
+            self._send_round_to_fastest()
             self._confirm_round()
         for replica, commit in self._uninformed():
             self._send_commit(replica, commit)
@@ -316,7 +316,7 @@ class Leader:
         """Return whether there are entries or a probe to send, and the window allows it."""
         # Send nothing to a replica with a full disk while the others can commit without it. Its
         # remaining space is reserved for operations that free space.
-        if progress.disk_full and self.health.quorum_has_room():
+        if progress.disk_full and self.health.quorum_has_space():
             return False
         news = progress.next_index <= self._end_for(progress)
         return progress.may_send(self.core.config.append_inflight_max) and (
@@ -400,24 +400,24 @@ class Leader:
         commit = min(core.commit, progress.matched)
         progress.sent_commit = max(progress.sent_commit, commit)
         # Confirm freshness only if the follower has all entries committed before the round.
-        vouched_at = progress.vouched_at if commit >= self._vouched_index else 0
+        confirmed_at = progress.confirmed_at if commit >= self._confirmed_index else 0
         heartbeat = HeartbeatRequest(
             core.term,
             commit,
             core.reads.round,
-            vouched_at,
+            confirmed_at,
             core.disk_full,
             core.log_time,
         )
         core.send(replica, heartbeat)
 
-    def _append_answered(
+    def _handle_append_response(
         self, source: ReplicaId, progress: Progress, response: AppendResponse
     ) -> None:
         core = self.core
         if not response.accepted:
             common, _ = core.log.agreement(response.hint_index, response.hint_term)
-            progress.refused(response.refused_index, common)
+            progress.rejected(response.refused_index, common)
             self._replication_due |= self._can_send(progress)
             return
         assert response.matched_index <= core.log.last_index, "acknowledged more than was sent"
@@ -432,7 +432,7 @@ class Leader:
             self._hand_over(progress)
         self.advance_commit()
 
-    def _heartbeat_answered(
+    def _handle_heartbeat_response(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
         """Record a heartbeat response and recover from lost messages.
@@ -463,14 +463,17 @@ class Leader:
 
     # --- Read rounds ---
 
-    def _ask_for_freshness(self) -> None:
-        """Start a round without reads if followers have responses with unconfirmed times.
+    def _start_freshness_round(self) -> None:
+        """Start a read-index round without reads, so that followers can bound their staleness.
+
+        This is needed only if a follower has reported a clock value that no round has confirmed
+        yet.
 
         Times are compared for inequality, because a follower's clock resets when it reboots.
         """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
-            if any(progress.sent_at != progress.vouched_at for progress in followers):
+            if any(progress.sent_at != progress.confirmed_at for progress in followers):
                 self._start_round()
 
     def _start_round(self) -> None:
@@ -479,10 +482,10 @@ class Leader:
         if core.reads.has_reads:
             self._busy_at = core.ticks
         for progress in self.followers.values():
-            progress.asked_at = progress.sent_at
+            progress.round_started_at = progress.sent_at
 
-    def _ask_quickest(self) -> None:
-        """Send the round only to the replicas that confirmed the last one, if they are a quorum.
+    def _send_round_to_fastest(self) -> None:
+        """Send a read round's heartbeats only to the quorum that confirmed the previous round.
 
         This saves work on the other followers. They are contacted at the next tick if the round is
         still unconfirmed.
@@ -495,7 +498,7 @@ class Leader:
             if replica in asked:
                 self._send_heartbeat(replica, progress)
             else:
-                self._unasked.add(replica)
+                self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
         """Release the reads of the current round if a quorum has responded.
@@ -507,10 +510,10 @@ class Leader:
         was_in_flight = core.reads.round is not NO_ROUND
         core.output.reads += core.reads.confirmed(core.log.configuration)
         if was_in_flight and core.reads.round is NO_ROUND:
-            self._unasked.clear()
-            self._vouched_index = core.reads.index
+            self._not_contacted.clear()
+            self._confirmed_index = core.reads.index
             for progress in self.followers.values():
-                progress.vouched_at = progress.asked_at
+                progress.confirmed_at = progress.round_started_at
 
     # --- Commit ---
 

@@ -22,7 +22,9 @@ def entry_bytes(entry: Entry) -> int:
 
 @dataclass(slots=True)
 class _PendingWrite:
-    """A write in flight that ends with (``index``, ``term``) and confirms up to ``confirms``.
+    """A log write in flight that ends with the entry (``index``, ``term``).
+
+    When it completes, the log is durable up to the index ``confirms``.
 
     Several writes may be in flight, and the entries of one may be replaced before it completes,
     even by an entry with the same index and term. Suppose (7, term 2) is written, replaced by (7,

@@ -88,7 +88,7 @@ class Paxos:
         recovery = LogRecovery(core, votes, voter, end)
         core.state = recovery
         core.record_role_change(f"elected, lacks entries of {voter}")
-        recovery.ask(log.last_index, log.last_term)
+        recovery.request_entries(log.last_index, log.last_term)
 
 
 class LogRecovery(Candidate):
@@ -104,7 +104,7 @@ class LogRecovery(Candidate):
     log.
     """
 
-    __slots__ = ("_asked", "_end", "_voter")
+    __slots__ = ("_end", "_requested", "_voter")
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class LogRecovery(Candidate):
         self._voter = voter
         self._end = end
         """Term and index of the voter's last entry."""
-        self._asked = (0, 0)
+        self._requested = (0, 0)
         """The most recently requested position."""
 
     def tick(self) -> bool:
@@ -127,13 +127,13 @@ class LogRecovery(Candidate):
         if core.elapsed >= core.timeout:
             return super().tick()
         if core.ticks % core.config.heartbeat_ticks == 0:
-            self.ask(core.log.last_index, core.log.last_term)
+            self.request_entries(core.log.last_index, core.log.last_term)
             return True
         return False
 
-    def ask(self, index: int, term: int) -> None:
+    def request_entries(self, index: int, term: int) -> None:
         """Request the entries after the last position up to `index` where the logs may match."""
-        self._asked = (index, term)
+        self._requested = (index, term)
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
@@ -159,17 +159,17 @@ class LogRecovery(Candidate):
             return
         if log.term_of(response.previous_index) != response.previous_term:
             common = log.agreement(response.previous_index, response.previous_term)
-            if common != self._asked:  # else the voter compacted its log after voting
-                self.ask(*common)
+            if common != self._requested:  # else the voter compacted its log after voting
+                self.request_entries(*common)
             return
         log.merge(response.entries, core.commit)
         matched = response.previous_index + len(response.entries)
         core.commit_to(max(core.commit, min(response.commit, matched)))
         core.elapsed = 0
         if (log.last_term, log.last_index) >= self._end:
-            core.promise(core.replica, core.elections.vote(log, core.term))
+            core.send_after_sync(core.replica, core.elections.vote(log, core.term))
         else:
-            self.ask(log.last_index, log.last_term)
+            self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
         """Finish recovery. The replica's own vote has arrived, so the recovered log is durable."""

@@ -38,9 +38,9 @@ class Progress:
 
     next_index: int
     """The first entry of the next request."""
-    heard_at: int
+    responded_at: int
     """The leader's tick at the follower's last response, or at the start of the term."""
-    has_answered: bool = False
+    has_responded: bool = False
     is_learner: bool = False
     matched: int = 0
     state: ProgressState = ProgressState.PROBE
@@ -54,10 +54,12 @@ class Progress:
     """The highest commit index sent to the follower."""
     sent_at: int = 0
     """The follower's clock in its latest heartbeat response."""
-    asked_at: int = 0
-    """The value of ``sent_at`` when the current read round started."""
-    vouched_at: int = 0
-    """``asked_at`` of the last confirmed round. This replica was the leader at or after that time.
+    round_started_at: int = 0
+    """The follower's clock value (``sent_at``) when the current read-index round started."""
+    confirmed_at: int = 0
+    """The follower's clock value at the start of the last confirmed read-index round.
+
+    This replica was the leader at or after that time.
     """
     disk_full: bool = False
     watched: bool = False
@@ -85,7 +87,7 @@ class Progress:
             self.inflight.append(last_index)
 
     def accepted(self, matched: int, log_start: int) -> bool:
-        """Record that the follower's log matches up to `matched`. Return whether that is new.
+        """Record that the follower's log matches up to `matched`. Return whether it advanced.
 
         Progress, or a response to the probe, switches to REPLICATE unless the next entries are
         compacted.
@@ -103,8 +105,10 @@ class Progress:
         assert self.matched < self.next_index, "next_index must be greater than matched"
         return advanced
 
-    def refused(self, refused_index: int, agreement: int) -> None:
-        """Handle a rejected append after `refused_index`. The logs may match at `agreement`.
+    def rejected(self, refused_index: int, agreement: int) -> None:
+        """Handle the follower's rejection of the entries after `refused_index`.
+
+        `agreement` is the last index at which the two logs may match.
 
         Stale rejections are ignored: those up to ``matched``, and those not for the current probe.
         """

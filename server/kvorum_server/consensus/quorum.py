@@ -67,7 +67,7 @@ def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
 
 
 def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` contain a write quorum of every half.
+    """Return whether `replicas` contain a write quorum (of both voter sets, if joint).
 
     >>> joint = Configuration((3, 4, 5), (1, 2, 3), learners=(), members=(), next_replica=6)
     >>> has_quorum(joint, {3, 4, 5}), has_quorum(joint, {2, 3, 4})
@@ -80,7 +80,7 @@ def has_quorum(configuration: Configuration, replicas: Collection[ReplicaId]) ->
 
 
 def can_elect(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` contain an election quorum of every half."""
+    """Return whether `replicas` contain an election quorum (of both voter sets, if joint)."""
     return all(
         _count(half, replicas) >= election_quorum(configuration, len(half))
         for half in halves(configuration)
@@ -115,7 +115,7 @@ def keeps_serving(
 
 
 def has_majority(configuration: Configuration, replicas: Collection[ReplicaId]) -> bool:
-    """Return whether `replicas` are a majority of every half. Any two such sets overlap."""
+    """Return whether `replicas` are a majority of the voters (of both sets, if joint)."""
     return all(_count(half, replicas) >= majority(len(half)) for half in halves(configuration))
 
 
@@ -147,17 +147,17 @@ class Tally:
     """The responses in one election or pre-vote. Only a replica's first response counts."""
 
     granted: set[ReplicaId] = field(default_factory=set)
-    refused: set[ReplicaId] = field(default_factory=set)
+    rejected: set[ReplicaId] = field(default_factory=set)
 
     def record(self, replica: ReplicaId, granted: bool) -> None:
         """Record a response, unless `replica` has already responded."""
-        if replica not in self.granted and replica not in self.refused:
-            (self.granted if granted else self.refused).add(replica)
-        assert not self.granted & self.refused, "a replica both granted and rejected the vote"
+        if replica not in self.granted and replica not in self.rejected:
+            (self.granted if granted else self.rejected).add(replica)
+        assert not self.granted & self.rejected, "a replica both granted and rejected the vote"
 
     def outcome(self, configuration: Configuration) -> ElectionOutcome:
         """Return WON if a quorum granted, LOST if no quorum is possible any more, else OPEN."""
         if can_elect(configuration, self.granted):
             return ElectionOutcome.WON
-        possible = configuration.all_voters() - self.refused
+        possible = configuration.all_voters() - self.rejected
         return ElectionOutcome.OPEN if can_elect(configuration, possible) else ElectionOutcome.LOST

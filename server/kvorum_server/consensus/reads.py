@@ -85,12 +85,12 @@ class ReadRounds:
         self._end()
         return served
 
-    def refuse_all(self) -> list[ReadReady]:
+    def reject_all(self) -> list[ReadReady]:
         """Reject all queued and in-flight reads, because leadership was lost."""
-        refused = [ReadReady(token, None) for token in self._in_flight + self._waiting]
+        rejected = [ReadReady(token, None) for token in self._in_flight + self._waiting]
         self._end()
         self._waiting = []
-        return refused
+        return rejected
 
     def _end(self) -> None:
         self.round = NO_ROUND

@@ -32,7 +32,10 @@ class Randomness(Protocol):
 
 @dataclass(slots=True)
 class ReadReady:
-    """The reads of ``token`` may be served once ``index`` is applied; None: leadership is lost."""
+    """The reads of ``token`` may be served once ``index`` is applied.
+
+    If ``index`` is None, leadership was lost and the reads must be rejected.
+    """
 
     token: int
     index: int | None
@@ -50,7 +53,7 @@ class RoleChange:
 
 @dataclass(slots=True)
 class Ready:
-    """One turn's output of a consensus core."""
+    """The output of a consensus core since the last call of ``ConsensusCore.ready``."""
 
     hard_state: HardState | None
     entries: list[Entry]
@@ -91,7 +94,7 @@ class Ready:
         self.transitions = []
 
 
-class ProposeRefusal(enum.Enum):
+class ProposeRejection(enum.Enum):
     """Why a proposal was rejected. Nothing was appended, so the client can safely retry."""
 
     NOT_LEADER = "not leader"
@@ -102,7 +105,7 @@ class ProposeRefusal(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A view of a consensus core for status pages, leader hints and tests."""
+    """A summary of a consensus core's state for status pages, leader hints and tests."""
 
     replica: ReplicaId
     role: Role
@@ -125,7 +128,7 @@ class Status:
     This is the send time of the latest heartbeat response for which the current leader then
     confirmed a read round, and whose commit index is applied here.
     """
-    heard_replicas: frozenset[ReplicaId] = frozenset()
+    responsive_replicas: frozenset[ReplicaId] = frozenset()
     """On the leader: itself and the replicas that responded recently. A crashed or partitioned
     replica drops out after an election timeout, even if its connection remains open.
     """

@@ -2,7 +2,7 @@
 
 Users and permissions are stored in the catalog, of which every node has a replica. The node that
 admits a command or serves a query or watch checks it against its local copy. A copy without contact
-to its leader may miss a revocation, so after ``BLIND_MS`` the node rejects requests.
+to its leader may miss a revocation, so after ``STALE_MS_MAX`` the node rejects requests.
 """
 
 from collections.abc import Mapping
@@ -38,7 +38,7 @@ from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
-BLIND_MS = 10_000
+STALE_MS_MAX = 10_000
 """How long a node trusts its copy of the users after that copy was last known to be current."""
 FRESH_MS = 1000
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
@@ -54,7 +54,7 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 class Access:
     """Checks requests on one node against its catalog replica.
 
-    ``is_guarded`` means that the node accepts only TLS connections. Auth can be enabled only on
+    ``requires_tls`` means that the node accepts only TLS connections. Auth can be enabled only on
     such nodes, so other nodes need not wait to learn whether it is.
     """
 
@@ -64,14 +64,14 @@ class Access:
         directory: ClusterView,
         auditor: Auditor,
         *,
-        is_guarded: bool,
+        requires_tls: bool,
     ) -> None:
         self.config = Config()
         """The node's options with the cluster's settings. Set before any replica is created."""
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory
-        self._is_guarded = is_guarded
+        self._requires_tls = requires_tls
         self._fresh_at: int | None = None
         self._now = 0
         self._compiled: dict[int, Permissions] = {}
@@ -92,7 +92,7 @@ class Access:
         return (0 if accounts is None else accounts.version), self._is_stale
 
     @property
-    def counts(self) -> bool:
+    def is_enforced(self) -> bool:
         """Whether auth is enabled, or might be.
 
         The node cannot know before its first contact with the catalog leader, or while its catalog
@@ -101,7 +101,7 @@ class Access:
         accounts = self._accounts
         if accounts is not None and accounts.enabled:
             return True
-        return self._is_guarded and (accounts is None or self._fresh_at is None)
+        return self._requires_tls and (accounts is None or self._fresh_at is None)
 
     @property
     def _accounts(self) -> AccountTable | None:
@@ -112,7 +112,7 @@ class Access:
     def _is_stale(self) -> bool:
         if self._accounts is None or self._fresh_at is None:
             return True
-        return self._now - self._fresh_at > BLIND_MS
+        return self._now - self._fresh_at > STALE_MS_MAX
 
     @property
     def log_time(self) -> int:
@@ -123,7 +123,9 @@ class Access:
     # --- Authentication ---
 
     def identify(self, name: str, token: str) -> Identity | Error | None:
-        """Authenticate by `token`, or by the certificate's user `name`. None if auth is disabled.
+        """Authenticate a client by `token`, or by the user `name` from its certificate.
+
+        Return None if auth is disabled.
 
         The token takes precedence, because programs of several users may share a machine.
         """
@@ -140,8 +142,8 @@ class Access:
         if token and claimed is None:
             try:
                 return read_token(accounts, token, self.log_time)
-            except InvalidToken as refusal:
-                return Error(code=UNAUTHENTICATED, message=str(refusal))
+            except InvalidToken as rejection:
+                return Error(code=UNAUTHENTICATED, message=str(rejection))
         user = accounts.users.get(name)
         if user is not None:
             return Identity(user.number, user.name)
@@ -165,7 +167,7 @@ class Access:
         return serial in self.revoked_certificates
 
     def is_removed_node(self, name: str) -> bool:
-        """Return whether a node was removed and no node of its name was added since."""
+        """Return whether the node `name` was removed and no node of that name was added since."""
         catalog = self._directory.catalog
         if catalog is None:
             return False
@@ -183,8 +185,8 @@ class Access:
             return None
         try:
             return token_end(accounts, token, self.log_time)
-        except InvalidToken as refusal:
-            return Error(code=UNAUTHENTICATED, message=str(refusal))
+        except InvalidToken as rejection:
+            return Error(code=UNAUTHENTICATED, message=str(rejection))
 
     def roles_of(self, name: str) -> list[Role]:
         """Return the roles of a user, or an empty list if the user does not exist."""
@@ -213,7 +215,9 @@ class Access:
         assert accounts is not None
         return make_token(accounts, identity, self.log_time + seconds * 1000)
 
-    def rights(self, identity: Identity | None, *, as_known: bool = False) -> Permissions | Error:
+    def permissions(
+        self, identity: Identity | None, *, as_known: bool = False
+    ) -> Permissions | Error:
         """Return the current permissions of `identity`, or the error that denies all access.
 
         With `as_known`, use the local catalog even if it may be stale.
@@ -237,71 +241,77 @@ class Access:
         if identity.password_version and identity.password_version != user.password_version:
             reason = f"the password of {identity.name!r} has changed: log in again"
             return Error(code=UNAUTHENTICATED, message=reason)
-        return self._permissions_of(accounts, identity)
+        return self._compiled_permissions(accounts, identity)
 
-    def known_rights(self, identity: Identity | None) -> Permissions | None:
-        """Return a user's last known permissions, for its limits, or None if there is no user."""
-        rights = None if identity is None else self.rights(identity, as_known=True)
-        return rights if isinstance(rights, Permissions) else None
+    def known_permissions(self, identity: Identity | None) -> Permissions | None:
+        """Return the last known permissions of `identity`, or None if it is not a valid user."""
+        permissions = None if identity is None else self.permissions(identity, as_known=True)
+        return permissions if isinstance(permissions, Permissions) else None
 
-    def _permissions_of(self, accounts: AccountTable, identity: Identity) -> Permissions:
+    def _compiled_permissions(self, accounts: AccountTable, identity: Identity) -> Permissions:
         """Return the user's compiled permissions, cached until the accounts change."""
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
             self._compiled_of, self._compiled_version = accounts, accounts.version
             self._compiled.clear()
-        rights = self._compiled.get(identity.number)
-        if rights is None:
+        permissions = self._compiled.get(identity.number)
+        if permissions is None:
             roles = accounts.roles_of(accounts.users[identity.name])
-            rights = self._compiled[identity.number] = Permissions.of(roles)
-        return rights
+            permissions = self._compiled[identity.number] = Permissions.of(roles)
+        return permissions
 
     # --- Authorization ---
 
-    def judge(self, asked: Proposed | Queried, replica: Replica) -> Authorizer | Error | None:
+    def authorizer(
+        self, request: Proposed | Queried, replica: Replica
+    ) -> Authorizer | Error | None:
         """Return the Authorizer for requests to `replica`, or None if auth is disabled.
 
-        A returned Error applies to every request in `asked`.
+        A returned Error applies to every request in `request`.
         """
-        if not self.counts:
+        if not self.is_enforced:
             return None
-        identity = asked.identity
-        rights = self.rights(identity)
-        if isinstance(rights, Error):
-            return rights
+        identity = request.identity
+        permissions = self.permissions(identity)
+        if isinstance(permissions, Error):
+            return permissions
         is_catalog = replica.group == CATALOG_GROUP
         user = self.user(identity.name) if is_catalog and identity is not None else None
         return Authorizer(
-            rights,
+            permissions,
             0 if identity is None else identity.number,
             replica.group,
             replica.machine.keys_of_lease,
-            partial(self.auditor.denied, asked.connection, identity),
+            partial(self.auditor.denied, request.connection, identity),
             self.config,
             user.name if user is not None and user.HasField("password") else "",
         )
 
-    def refuse_watch(
+    def check_watch(
         self, connection: int, identity: Identity | None, created: WatchCreate
     ) -> Error | None:
         """Return the error if `identity` may not watch the range of `created`, else None."""
-        if not self.counts:
+        if not self.is_enforced:
             return None
-        rights = self.rights(identity)
-        if isinstance(rights, Error):
-            return rights
-        error = authorize_watch(rights, created)
+        permissions = self.permissions(identity)
+        if isinstance(permissions, Error):
+            return permissions
+        error = authorize_watch(permissions, created)
         if error is not None:
             self.auditor.denied(connection, identity, created, error)
         return error
 
-    def refuse(self, identity: Identity | None, capability: Capability | None) -> Error | None:
-        """Return the error if `identity` lacks `capability`, else None. None admits any user.
+    def check_capability(
+        self, identity: Identity | None, capability: Capability | None
+    ) -> Error | None:
+        """Return an error if `identity` lacks `capability`, else None.
+
+        If `capability` is None, any authenticated user is accepted.
 
         Status checks use the last known permissions, so they work while the catalog has no leader.
         """
-        if not self.counts:
+        if not self.is_enforced:
             return None
-        rights = self.rights(identity, as_known=capability in (None, "status"))
-        if isinstance(rights, Error):
-            return rights
-        return authorize_capability(rights, capability) if capability else None
+        permissions = self.permissions(identity, as_known=capability in (None, "status"))
+        if isinstance(permissions, Error):
+            return permissions
+        return authorize_capability(permissions, capability) if capability else None

@@ -2,7 +2,7 @@
 
 With several partitions, the **catalog** leader runs the planner (``placement/planner.py``) every
 few ticks to spread replicas evenly. Each **partition** leader transfers leadership to the
-*preferred* leader, which is the first voting seat of the placement. With a single partition, its
+*preferred* leader, which is the first voter in the desired placement. With a single partition, its
 leader should also lead the catalog, so that only one node of an idle cluster sends heartbeats.
 """
 
@@ -26,23 +26,24 @@ DOUBLINGS_MAX = 6
 
 
 class Balancing:
-    """One node's part in balancing. ``peers`` is the ReplicaManager's set of connected nodes."""
+    """Spreads replicas and leaders evenly across nodes. ``peers`` is the set of connected nodes."""
 
     def __init__(self, *, config: Config, peers: Collection[NodeId]) -> None:
         self._config = config
         self._peers = peers
         self._ticks = 0
-        self._away: dict[NodeId, int] = {}
+        self._absent_since: dict[NodeId, int] = {}
         """On the catalog leader: the tick since which each absent member has been unreachable."""
-        self._fit: dict[GroupId, int] = {}
-        """The tick since which each group's preferred leader has been able to take over."""
-        self._refusals: dict[GroupId, int] = {}
+        self._healthy_since: dict[GroupId, int] = {}
+        """The tick since which each group's preferred leader has been ready to lead."""
+        self._failed_transfers: dict[GroupId, int] = {}
         """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
         self._nodes: tuple[RingNode, ...] = ()
         self._aims: Targets = {}
         self._settled: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
-        """The inputs for which the planner last had no changes. It runs again when they differ."""
+        """The last inputs for which the planner proposed nothing. It is skipped until they change.
+        """
         self.waiting_for = ""
         """Why leaving or draining members still hold replicas; empty if they are not blocked."""
 
@@ -63,13 +64,17 @@ class Balancing:
         """
         roster = catalog.roster
         connected = set(reachable(replica, self._peers).values())
-        self._away = {
-            member: self._away.get(member, self._ticks)
+        self._absent_since = {
+            member: self._absent_since.get(member, self._ticks)
             for member in roster.members
             if member not in connected
         }
         absence_ticks_max = self._config.node_absence_ms_max // self._config.tick_ms
-        lost = {m for m, since in self._away.items() if 0 < absence_ticks_max < self._ticks - since}
+        lost = {
+            m
+            for m, since in self._absent_since.items()
+            if 0 < absence_ticks_max < self._ticks - since
+        }
         full = replica.consensus.status().full_replicas
         able = connected.difference(map(replica.identity_of, full))
         seen = (catalog.status().applied_index, connected, able, lost)
@@ -86,8 +91,8 @@ class Balancing:
             for member in (roster.members[node.identity] for node in nodes)
             if member.leaving_since or member.draining
         ]
-        needed = f"partitions need {bootstrap.replicas} other nodes"
-        self.waiting_for = f"{' and '.join(names)} cannot be emptied: {needed}" if names else ""
+        needed = f"the partitions need {bootstrap.replicas} other nodes"
+        self.waiting_for = f"{' and '.join(names)} cannot be drained: {needed}" if names else ""
         changes = next_changes(
             roster,
             self._aims,
@@ -100,7 +105,7 @@ class Balancing:
 
     def stop_planning(self) -> None:
         """Reset the planning state, because this node is not the catalog leader."""
-        self._away.clear()
+        self._absent_since.clear()
         self._nodes = ()
         self._settled = None
         self.waiting_for = ""
@@ -115,26 +120,26 @@ class Balancing:
         each failed transfer. A node transfers one group at a time, because a group rejects commands
         during its transfer.
         """
-        if not self._is_fit(successor, replica, catalog):
-            self._fit.pop(replica.group, None)
+        if not self._is_healthy(successor, replica, catalog):
+            self._healthy_since.pop(replica.group, None)
             return
-        since = self._fit.setdefault(replica.group, self._ticks)
+        since = self._healthy_since.setdefault(replica.group, self._ticks)
         waited_ms = (self._ticks - since) * self._config.tick_ms
-        refusals = self._refusals.get(replica.group, 0)
-        if waited_ms < self._config.preferred_leader_wait_ms << refusals:
+        failures = self._failed_transfers.get(replica.group, 0)
+        if waited_ms < self._config.preferred_leader_wait_ms << failures:
             return
         if self._ticks - self._handed_over >= HAND_OVER_TICKS:
             self._handed_over = self._ticks
-            del self._fit[replica.group]
-            self._refusals[replica.group] = min(refusals + 1, DOUBLINGS_MAX)
+            del self._healthy_since[replica.group]
+            self._failed_transfers[replica.group] = min(failures + 1, DOUBLINGS_MAX)
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
         """Reset the transfer state of `group`, because this node has no transfer to make."""
-        self._fit.pop(group, None)
-        self._refusals.pop(group, None)
+        self._healthy_since.pop(group, None)
+        self._failed_transfers.pop(group, None)
 
-    def _is_fit(self, successor: NodeId, replica: Replica, catalog: CatalogMachine) -> bool:
+    def _is_healthy(self, successor: NodeId, replica: Replica, catalog: CatalogMachine) -> bool:
         if successor not in self._peers:
             return False
         # A new catalog leader may not have applied the successor's join yet.

@@ -2,7 +2,7 @@
 
 Two things need a flush. A *checkpoint* records in the write-ahead log that the state is durable up
 to certain applied indexes, and then compacts the log. A received *snapshot* must be durable before
-it is installed. One flush runs at a time, in a thread of the shell, and it serves all requests made
+it is installed. One flush runs at a time, in a worker thread, and it serves all requests made
 before it started.
 """
 
@@ -21,7 +21,7 @@ FULL_DISK_MS = 1000
 """Interval between checkpoints while the disk is full."""
 
 Action = Callable[[Outbox], None]
-"""A callback for the turn in which a flush completes."""
+"""A callback to run when a flush of the storage engine completes."""
 
 
 def fair_share(sizes: Sequence[int], budget: int) -> int:
@@ -56,7 +56,7 @@ class Checkpoints:
         self._has_rows = False
         self._is_disk_full = False
 
-    def watch(self, *, disk_full: bool) -> None:
+    def check_logs(self, *, disk_full: bool) -> None:
         """Check, once per tick, whether any log needs a checkpoint so that it can be compacted.
 
         That applies to a log that is too long, and to one with a skipped entry, which a new replica
@@ -92,8 +92,8 @@ class Checkpoints:
         """Request a flush of all rows written so far, and run `action` when it completes."""
         self._waiting.append(action)
 
-    def ask_when_due(self, now: int) -> None:
-        """Start a checkpoint if one is due. Call at the end of a turn, after its rows are written.
+    def start_when_due(self, now: int) -> None:
+        """Start a checkpoint if one is due. Call after the applied rows are written to the engine.
 
         A checkpoint is due by bytes, by entries, by age if there were writes, or when a log is too
         long. On a full disk it is also due every second with changes, because deleted data uses
@@ -140,12 +140,10 @@ class Checkpoints:
         sizes = [replica.consensus.log_bytes for replica in self._replicas.values()]
         bytes_max = fair_share(sizes, self._config.log_bytes_max)
         for replica, index in saved:
-            replica.cut(index, bytes_max, outbox)
+            replica.compact_log(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
-        """Return the number of a flush to start now, or None if none is needed or one
-        is running.
-        """
+        """Return the number of a flush to start, or None if none is needed or one is running."""
         if self._in_flight is not None or not self._waiting:
             return None
         self._last_flush += 1

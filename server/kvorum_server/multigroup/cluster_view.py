@@ -28,7 +28,7 @@ class ClusterView:
     def _last_known(self) -> CatalogMachine | None:
         """Return the catalog even while it is being rebuilt.
 
-        Stale addresses are better than none, and every node supports an older level.
+        Stale addresses are better than none, and every node supports an older feature level.
         """
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is None:
@@ -58,7 +58,8 @@ class ClusterView:
     def holders(self, group: GroupId) -> list[NodeId]:
         """Return the nodes that hold a replica of `group`, with the preferred leader first.
 
-        This uses the group's latest report, or its placement if there is no report yet.
+        The result is the members that the group last reported to the catalog, or its desired
+        members if it has not reported yet.
         """
         catalog = self._last_known()
         placement = None if catalog is None else catalog.roster.placements.get(group)
@@ -90,7 +91,7 @@ class ClusterView:
     def leader_of(self, group: GroupId) -> NodeId | None:
         """Return the node that is believed to lead `group`, or None.
 
-        The result is also None while the local replica leads without a state, only to hand over.
+        The result is also None while the local replica is a leader that has lost its state.
         """
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.leader is None:

@@ -3,7 +3,7 @@
 Groups depend on each other: the catalog tracks their members, and a transaction must finish in all
 of its groups. Such a *call* is handled like a client request. It is sent to the presumed leader,
 which admits it or rejects it with a leader hint, and it is answered when its entry is applied. A
-call to the node itself is delivered in the next turn.
+call to the node itself is delivered with the next batch of events.
 """
 
 from collections.abc import Callable, Collection
@@ -34,39 +34,42 @@ HOPS_MAX = 3
 """Maximum number of nodes that one call is sent to."""
 
 RETRY_TICKS_MIN = 20
-"""The shortest interval at which a deferred request is repeated. Where responses are slow, the
-interval is twice their latest delay."""
+"""The shortest interval at which a ``DeferredRequest`` is retried. Where responses are slow, the
+interval is twice their latest delay.
+"""
 
 CALL_TIMEOUT_TICKS = 120
 """How long a response is accepted. This is longer than the retry interval, because a call that
 crosses a slow network and waits for a commit takes four one-way delays."""
 
-CONCLUSIONS_MAX = 1024
-"""Maximum unapplied commands of one kind that a group's deferred requests may propose."""
+FOLLOW_UPS_MAX = 1024
+"""Maximum unapplied commands of one kind that a group proposes after responses from other groups.
+"""
 
-Conclude = Callable[[Result], None]
+ResultCallback = Callable[[Result], None]
 
 
 @dataclass(slots=True)
 class GroupRequest:
-    """A call in flight."""
+    """A command sent to the leader of a group that has no response yet."""
 
     group: GroupId
     commands: bytes
-    conclude: Conclude | None
+    on_result: ResultCallback | None
     begun_at: int
     """The tick at which the call started."""
     deferred: bytes = b""
-    """The name of the deferred request, if this call is one."""
+    """The ``DeferredRequest.name`` of the command; empty if it is not a deferred request."""
     hops: int = 0
     is_overdue: bool = False
 
 
 class GroupRequests:
-    """A node's outgoing and incoming calls. ``peers`` is the set of connected nodes.
+    """Sends this node's internal commands (*calls*) to group leaders, and serves those of peers.
 
-    All calls are idempotent, and a caller retries until it observes the effect. A call that finds
-    no leader is therefore dropped after a few hints, and one that gets BUSY is dropped immediately.
+    ``peers`` is the set of connected nodes. All calls are idempotent, and a caller retries until it
+    observes the effect. A call that finds no leader is therefore dropped after a few hints, and one
+    that gets BUSY is dropped immediately.
     """
 
     def __init__(
@@ -77,7 +80,7 @@ class GroupRequests:
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
-        """`activate` adds a replica to the current turn."""
+        """`activate` adds a replica to those that the ReplicaManager is processing."""
         self._activate = activate
         self._identity = identity
         self._directory = directory
@@ -111,24 +114,24 @@ class GroupRequests:
 
     # --- Outgoing calls ---
 
-    def ask(
+    def call(
         self,
         group: GroupId,
         command: Submission,
         outbox: Outbox,
-        conclude: Conclude | None = None,
+        on_result: ResultCallback | None = None,
         deferred: bytes = b"",
     ) -> None:
-        """Send `command` to the leader of `group`. `conclude` gets the result, if one arrives."""
+        """Send `command` to the leader of `group`. `on_result` gets the result, if one arrives."""
         self._last_number += 1
         commands = CommandBatch(submissions=[command]).SerializeToString()
         call = self._calls[self._last_number] = GroupRequest(
-            group, commands, conclude, self._ticks, deferred
+            group, commands, on_result, self._ticks, deferred
         )
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests that the group of the leader `replica` has for other groups.
+        """Send the requests that the state machine of `replica`, a leader, has for other groups.
 
         They come from ``StateMachine.deferred_requests``. Each response yields a command for the
         local group, which is queued until the log accepts it. A request that is still needed is
@@ -136,42 +139,42 @@ class GroupRequests:
         no response, because a client may be waiting for a lock.
         """
 
-        under_way, conclusions = self._deferred_requests, replica.requests.conclusions
+        in_flight, follow_ups = self._deferred_requests, replica.requests.follow_ups
         retry_at = self._ticks + self._retry_ticks
-        if conclusions:
-            under_way.update(dict.fromkeys(conclusions, retry_at))
+        if follow_ups:
+            in_flight.update(dict.fromkeys(follow_ups, retry_at))
         # A client learns of its lock only at commit, so measure its inactivity from then.
         log_time = replica.log_time - replica.commit_delay_ms
-        wanted = replica.machine.deferred_requests(log_time, under_way, self._directory.level)
+        wanted = replica.machine.deferred_requests(log_time, in_flight, self._directory.level)
         if not wanted:
             return
 
-        def conclude(deferred: DeferredRequest, result: Result) -> None:
+        def on_result(deferred: DeferredRequest, result: Result) -> None:
             command = deferred.conclude(result)
             if command is not None and replica.is_leader:
-                replica.requests.conclude(
-                    deferred.name, command, CONCLUSIONS_MAX, is_urgent=deferred.is_urgent
+                replica.requests.queue_follow_up(
+                    deferred.name, command, FOLLOW_UPS_MAX, is_urgent=deferred.is_urgent
                 )
                 if deferred.is_urgent:
                     self._activate(replica)
 
         for deferred in wanted:
-            under_way[deferred.name] = retry_at
-            self.ask(
+            in_flight[deferred.name] = retry_at
+            self.call(
                 deferred.group,
                 deferred.command,
                 outbox,
-                partial(conclude, deferred),
+                partial(on_result, deferred),
                 deferred.name,
             )
 
     def _leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the node to try first: the presumed leader, or else any holder of `group`."""
+        """Return the node to try first: the presumed leader, or any replica of `group`."""
         leader = self._directory.leader_of(group) or self._leaders.get(group)
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Return a connected holder of `group` other than `tried`, rotating between calls."""
+        """Return a connected node with a replica of `group`, other than `tried`, in rotation."""
         holders = self._directory.holders(group)
         reachable = [one for one in holders if one != tried and one in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None
@@ -194,28 +197,28 @@ class GroupRequests:
         else:
             outbox.send(target, envelope)
 
-    def _answered(self, answer: GroupAnswer, peer: NodeId, outbox: Outbox) -> None:
-        call = self._calls.get(answer.number)
+    def _handle_response(self, response: GroupAnswer, peer: NodeId, outbox: Outbox) -> None:
+        call = self._calls.get(response.number)
         if call is None:
             return
-        result = Result.FromString(answer.result)
+        result = Result.FromString(response.result)
         error = result.error
         if error.code < NOT_LEADER and error.code != WRONG_GROUP:
             self._leaders[call.group] = peer
-            del self._calls[answer.number]
+            del self._calls[response.number]
             self._adapt_retry_interval(self._ticks - call.begun_at)
-            if call.conclude is not None:
-                call.conclude(result)
+            if call.on_result is not None:
+                call.on_result(result)
             return
         target = None
         if error.code != BUSY:
             self._leaders.pop(call.group, None)
             if error.code != UNCERTAIN and call.hops < HOPS_MAX:
                 target = self._directory.at(error.leader) or self._holder(call.group, peer)
-        self._send(answer.number, call, target, outbox)
+        self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Follow a slow response immediately, and fast responses one tick at a time."""
+        """Raise the retry interval to twice `delay_ticks`, or lower it by at most one tick."""
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
         self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
 
@@ -225,7 +228,7 @@ class GroupRequests:
         """Handle a call or a response. For a call, return it as a Proposed event."""
         message = envelope.message
         if isinstance(message, GroupAnswer):
-            self._answered(message, peer, outbox)
+            self._handle_response(message, peer, outbox)
             return None
         assert isinstance(message, GroupCall), "expected a GroupCall or GroupAnswer"
         self._last_number += 1
@@ -233,7 +236,7 @@ class GroupRequests:
         return Proposed(NODES, envelope.group, (self._last_number,), message.commands)
 
     def take_own(self) -> list[Envelope]:
-        """Return and clear the messages that this node sent to itself in the previous turn."""
+        """Return and clear the queued messages that this node sent to itself."""
         own, self._own = self._own, []
         return own
 
@@ -244,11 +247,11 @@ class GroupRequests:
 
     @property
     def has_work(self) -> bool:
-        """Whether the next turn should start immediately."""
+        """Whether messages from this node to itself are waiting for delivery."""
         return bool(self._own)
 
-    def answer(self, outbox: Outbox) -> None:
-        """Send this turn's replies to the calling nodes."""
+    def send_responses(self, outbox: Outbox) -> None:
+        """Convert the replies in `outbox` that are for other nodes into GroupAnswer messages."""
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))
             for request, result in zip(reply.ids, reply.results, strict=True):

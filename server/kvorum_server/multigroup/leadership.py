@@ -21,7 +21,7 @@ def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId
         member.replica: member.identity
         for member in status.configuration.members
         if member.replica == replica.replica
-        or (member.identity in connected and member.replica in status.heard_replicas)
+        or (member.identity in connected and member.replica in status.responsive_replicas)
     }
 
 

@@ -48,9 +48,9 @@ from kvorum_server.types import (
 )
 
 FORGOTTEN_TIMEOUTS = 30
-"""Maximum election timeouts without leader contact after which a learner may be orphaned."""
+"""Election timeouts without leader contact after which a learner assumes that it was removed."""
 
-REPORT_TICKS, QUIET_REPORT_TICKS = 8, 40
+REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
 """Interval for checking all groups and repeating reports that the catalog does not show yet. Groups
 with a change in progress are checked every tick. A node that leads no group uses the longer
 interval, unless the catalog has changed.
@@ -59,7 +59,7 @@ interval, unless the catalog has changed.
 TOKEN_KEY_BYTES = 32
 
 ONLY_PARTITION: GroupId = 1
-"""The group of the first partition, which may be the only one."""
+"""The group id of the partition in a cluster that has only one."""
 
 
 class SecretSource(Protocol):
@@ -97,7 +97,7 @@ class MembershipManager:
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
-        """Each replica's applied configuration at the last check."""
+        """Each replica's applied configuration at the last membership check."""
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
         self._fitting: dict[GroupId, tuple[Configuration, int]] = {}
@@ -106,7 +106,7 @@ class MembershipManager:
     # --- Every tick ---
 
     def tick(self, outbox: Outbox) -> list[Replica]:
-        """Advance the changes that this node is responsible for. Return the replicas checked."""
+        """Advance this node's pending membership changes. Return the replicas that were checked."""
         self._ticks += 1
         is_for_all = self._ticks >= self._next_check_at()
         self._balancing.tick()
@@ -146,10 +146,10 @@ class MembershipManager:
 
     def _next_check_at(self) -> int:
         """Return the tick of the next check of all groups, which coincides with a heartbeat."""
-        is_quiet = self._seen_catalog == self._directory.catalog_index and not any(
+        is_idle = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
         )
-        every = QUIET_REPORT_TICKS if is_quiet else REPORT_TICKS
+        every = IDLE_REPORT_TICKS if is_idle else REPORT_TICKS
         return (self._checked_at // every + 1) * every
 
     def advance(self, ticks: int) -> None:
@@ -158,7 +158,7 @@ class MembershipManager:
         self._balancing.tick(ticks)
 
     def _reconcile(self, replica: Replica, outbox: Outbox) -> None:
-        """On the leader: take the next step towards the group's placement."""
+        """On the leader: propose the next change towards the group's desired members."""
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
         if catalog is None:
@@ -279,7 +279,7 @@ class MembershipManager:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
-        """Raise a new cluster to the level of its bootstrap record once all members support it.
+        """Raise a new cluster to its bootstrap record's feature level once all members support it.
 
         Every node sends the command, because the catalog leader may run a release that does not.
         """
@@ -320,7 +320,7 @@ class MembershipManager:
         return not is_member and (is_known or self._is_forgotten(replica))
 
     def _is_forgotten(self, replica: Replica) -> bool:
-        """Return whether a learner has had no leader contact for so long that it may be orphaned.
+        """Return whether `replica` is a learner without leader contact for ``FORGOTTEN_TIMEOUTS``.
 
         The catalog is exempt. Every member has a catalog replica, and peers notify a removed node.
         A node without that replica considers itself permanently removed, although the catalog may
@@ -350,7 +350,7 @@ class MembershipManager:
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
         """Send a command to the catalog leader."""
-        self._calls.ask(CATALOG_GROUP, submission, outbox)
+        self._calls.call(CATALOG_GROUP, submission, outbox)
 
     # --- Creating and removing replicas ---
 
@@ -418,27 +418,27 @@ class MembershipManager:
         is_spread = catalog is not None and catalog.roster.is_spread
         for group, replica in sorted(self._replicas.by_group.items())[: 1 if is_spread else None]:
             configuration = replica.consensus.configuration
-            rest = tuple(
+            remaining = tuple(
                 voter
                 for voter in configuration.voters
                 if configuration.identity_of(voter) != identity
             )
-            if len(rest) == len(configuration.voters):
+            if len(remaining) == len(configuration.voters):
                 continue
-            without = replace(configuration, voters=rest, outgoing=())
+            without = replace(configuration, voters=remaining, outgoing=())
             connected = {
                 member.replica for member in configuration.members if member.identity in alive
             }
             able = connected & replica.consensus.with_state()
-            if not rest or not keeps_serving(configuration, without, able):
+            if not remaining or not keeps_serving(configuration, without, able):
                 missing = [
                     f"{self._directory.name_of(configuration.identity_of(voter))} "
-                    f"{'has no state yet' if voter in connected else 'not connected'}"
-                    for voter in rest
+                    f"{'has no state yet' if voter in connected else 'is not connected'}"
+                    for voter in remaining
                     if voter not in able
                 ]
                 return (
-                    f"group {group} would have no quorum, "
+                    f"group {group} would have no quorum: "
                     f"{' and '.join(missing) or 'it is the only voter'}"
                 )
         return None

@@ -10,13 +10,16 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """The setting of each peer. It changes only with a restart, which opens a new stream."""
+    """Records whether each peer accepts connections without TLS.
+
+    That setting changes only with a restart, which opens a new stream.
+    """
 
     def __init__(self) -> None:
         self._accepts: dict[NodeId, bool | None] = {}
 
     def connected(self, event: PeerConnected) -> None:
-        """Record the setting of a peer."""
+        """Record whether a newly connected peer accepts connections without TLS."""
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:

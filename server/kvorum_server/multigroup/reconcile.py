@@ -83,7 +83,7 @@ def next_step(
 def _with_learners(
     configuration: Configuration, seats: dict[NodeId, Seat], gone: Collection[ReplicaId]
 ) -> Configuration | None:
-    """Add new nodes as learners and remove learners without a seat. None if nothing changes.
+    """Add new nodes as learners and remove unwanted learners. Return None if nothing changes.
 
     A learner in `gone` gets a new id. This happens if an uncommitted configuration had already
     given its node a higher id.
@@ -120,7 +120,7 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the joint configuration that moves as far as possible towards the voting seats.
+    """Return the joint configuration that moves as far as possible towards the desired voters.
 
     A replaced voter stays until its replacement has caught up. That is not enough when partitions
     move automatically, because a placement can change while the group still follows the previous
@@ -169,7 +169,7 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a step to `changed`, unless the group would become unavailable with it.
+    """Return a step to the configuration `changed`, unless that makes the group unavailable.
 
     The new voters need a quorum of replicas that responded recently and have a state. A voter
     without a state helps to commit, but it may need the state of a voter that is about to leave.
@@ -180,7 +180,7 @@ def _unless_stuck(
         name_of(configuration.identity_of(replica) or 0)
         for replica in sorted(changed.all_voters() - set(able))
     ]
-    return Step(waiting=f"no quorum would be left without {' and '.join(missing)}")
+    return Step(waiting=f"the change needs {' and '.join(missing)} for a quorum")
 
 
 def _with(

@@ -26,4 +26,4 @@ def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -
     for replica, machine in machines:
         for command in machine.release_commands(removed, COMMANDS_MAX):
             name = b"release " + command.SerializeToString()
-            replica.requests.conclude(name, command, COMMANDS_MAX, is_urgent=False)
+            replica.requests.queue_follow_up(name, command, COMMANDS_MAX, is_urgent=False)

@@ -1,6 +1,6 @@
-"""The replicas of a node, without sockets, disk I/O or a clock, advanced in turns.
+"""All replicas of a node, as a deterministic state machine without sockets, disk I/O or a clock.
 
-The shell's main entry point is ``effects = manager.turn(now, events)``.
+The main entry point is ``effects = manager.turn(now, events)``. One such call is a *turn*.
 """
 
 from bisect import bisect_right
@@ -67,7 +67,7 @@ from kvorum_server.types import (
 )
 
 
-def _is_guarded(config: Config) -> bool:
+def _requires_tls(config: Config) -> bool:
     """Return whether the node accepts only TLS connections."""
     return bool(config.tls_certificate) and config.tls_plain == "refused"
 
@@ -115,7 +115,7 @@ class ReplicaManager:
         )
         self.replicas = self._replicas.by_group
         self.directory = ClusterView(self.replicas)
-        self._calls = GroupRequests(
+        self._group_requests = GroupRequests(
             identity=self.identity,
             directory=self.directory,
             peers=self.peers,
@@ -127,23 +127,23 @@ class ReplicaManager:
             replicas=self._replicas,
             directory=self.directory,
             peers=self.peers,
-            calls=self._calls,
+            calls=self._group_requests,
             secrets=randomness,
         )
         self._level = self.directory.level
-        """The feature level of this turn, used both for admission and for the new entries."""
+        """The feature level for the current batch of events, used for admission and new entries."""
         self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
         self.access = Access(
-            self.replicas, self.directory, self._auditor, is_guarded=_is_guarded(config)
+            self.replicas, self.directory, self._auditor, requires_tls=_requires_tls(config)
         )
-        self._watching = WatchManager(config, self.replicas, self.access)
+        self._watches = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
         self._checkpoints = Checkpoints(config, self.replicas)
         self._skipper = TickSkipper(
             config=config,
             replicas=self._replicas,
             membership=self._membership,
-            group_requests=self._calls,
+            group_requests=self._group_requests,
             writes=self._writes,
         )
         if recovered.bootstrap is not None:
@@ -187,7 +187,7 @@ class ReplicaManager:
     def turn(
         self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
     ) -> Effects:
-        """Process `events` and return the effects for the shell to carry out.
+        """Process `events` and return the I/O that the caller must perform.
 
         `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
         the same time in seconds on a finer clock, and `waited` is how long the first event was
@@ -214,10 +214,10 @@ class ReplicaManager:
         self._level = self.directory.level
         for replica in self._active.values():
             replica.at(now)
-        for envelope in self._calls.take_own():
+        for envelope in self._group_requests.take_own():
             self._receive(self.identity, envelope, outbox)
         for event in events:
-            self._take(event, outbox)
+            self._handle(event, outbox)
         active = self._active.values()
         for replica in active:
             if replica.requests.has_new:
@@ -229,22 +229,22 @@ class ReplicaManager:
         self._overlay.flush()
         for replica in active:
             if replica.is_leader:
-                self._calls.run_deferred_requests(replica, outbox)
-            replica.comparison.take_view(self._overlay.engine, replica.space)
-            if replica.requests.readers.waiting:
-                replica.requests.readers.serve(outbox)
+                self._group_requests.run_deferred_requests(replica, outbox)
+            replica.state_check.start_hashing(self._overlay.engine, replica.space)
+            if replica.requests.reads.waiting:
+                replica.requests.reads.serve(outbox)
             if replica.transfers.in_progress:
                 self._transfer_rows(replica, outbox)
-        self._watching.serve(now, outbox)
-        self._calls.answer(outbox)
-        self._checkpoints.ask_when_due(now)
+        self._watches.serve(now, outbox)
+        self._group_requests.send_responses(outbox)
+        self._checkpoints.start_when_due(now)
         effects = self._effects(outbox)
         self._deactivate_idle()
         effects.again = self.has_work
         return effects
 
     def absorb(self, event: Event, moment: float) -> Event | None:
-        """Handle an event between turns if possible, and return the part that needs a turn.
+        """Handle `event` without the overhead of ``turn`` if possible; return the unhandled part.
 
         This covers events that rarely produce effects: responses to a leader, and completed writes
         that no message waits for. If they do produce work, ``has_work`` becomes true.
@@ -293,8 +293,8 @@ class ReplicaManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether a turn is needed even without new events."""
-        return bool(self._active) or self._watching.has_work or self._calls.has_work
+        """Whether ``turn`` must be called again even without new events."""
+        return bool(self._active) or self._watches.has_work or self._group_requests.has_work
 
     @property
     def skippable_ticks(self) -> int:
@@ -304,11 +304,11 @@ class ReplicaManager:
         return self._skipper.skippable_ticks
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count `ticks` ticks that the node slept through. Call only between turns."""
+        """Count `ticks` ticks that the node slept through. Do not call during ``turn``."""
         self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
-        """Keep only the replicas with remaining work active for the next turn."""
+        """Remove the replicas that have no work left from the set of active replicas."""
         self._skipper.check_after_turn(self._active.values())
         busy = [
             replica
@@ -319,14 +319,15 @@ class ReplicaManager:
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply committed entries, unless that would delay output. Return the replicas that did.
+        """Apply committed entries unless that delays output. Return the replicas that applied any.
 
-        Applying a large entry takes milliseconds, so this turn's messages and records are sent
-        first and the next turn applies. A follower also waits until its write is durable and
-        acknowledged, because the leader waits for that and not for the follower's apply.
+        Applying a large entry takes milliseconds, so pending messages and log records are sent
+        first, and the next call of ``turn`` applies. A follower also waits until its write is
+        durable and acknowledged, because the leader waits for that and not for the follower's
+        apply.
 
-        A follower does not apply at all while its engine is behind. A leader rejects clients
-        instead.
+        A follower does not apply at all while its storage engine has too many unflushed rows. A
+        leader rejects clients instead.
         """
         leaving = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
@@ -344,7 +345,7 @@ class ReplicaManager:
         return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """Add `replica` to the current turn. Inactive replicas cost nothing."""
+        """Add `replica` to the active replicas, which are the only ones that ``turn`` processes."""
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
             self._active[replica.group] = replica
@@ -357,7 +358,7 @@ class ReplicaManager:
     def _activate_all(self) -> list[Replica]:
         return [self._activate(replica) for replica in self.replicas.values()]
 
-    def _take(self, event: Event, outbox: Outbox) -> None:
+    def _handle(self, event: Event, outbox: Outbox) -> None:
         match event:
             case Received():
                 for envelope in event.envelopes:
@@ -367,38 +368,38 @@ class ReplicaManager:
             case Proposed():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
-                    judge = None
+                    authorizer = None
                     if event.connection != NODES:
-                        judge = self.access.judge(event, replica)
-                    replica.requests.submit(event, self._level, judge, outbox)
+                        authorizer = self.access.authorizer(event, replica)
+                    replica.requests.submit(event, self._level, authorizer, outbox)
             case Queried():
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
-                    judge = self.access.judge(event, replica)
-                    replica.requests.ask(event, judge, outbox)
+                    authorizer = self.access.authorizer(event, replica)
+                    replica.requests.submit_queries(event, authorizer, outbox)
             case Ticked():
                 self._tick(event, outbox)
             case PeerConnected():
                 self.peers.add(event.peer)
                 self._plaintext_peers.connected(event)
-                self._hint(event.peer, connected=True)
+                self._report_connection(event.peer, connected=True)
             case PeerDisconnected():
                 self.peers.discard(event.peer)
-                self._hint(event.peer, connected=False)
+                self._report_connection(event.peer, connected=False)
             case WatchesRequested():
-                self._watching.ask(event, outbox)
+                self._watches.handle(event, outbox)
             case Disconnected():
-                self._watching.disconnect(event.connection)
+                self._watches.disconnect(event.connection)
                 for replica in self.replicas.values():
                     replica.requests.forget(event.connection)
             case BackpressureOn():
-                self._watching.pause(event.connection)
+                self._watches.pause(event.connection)
                 for replica in self.replicas.values():
-                    replica.requests.readers.pause(event.connection)
+                    replica.requests.reads.pause(event.connection)
             case BackpressureOff():
-                self._watching.resume(event.connection)
+                self._watches.resume(event.connection)
                 for replica in self._activate_all():
-                    replica.requests.readers.resume(event.connection)
+                    replica.requests.reads.resume(event.connection)
             case Flushed():
                 self._activate_all()
                 self._checkpoints.done(event.flush, outbox)
@@ -412,7 +413,7 @@ class ReplicaManager:
                 self._transfer(event.group, event.target)
             case StateCheckRequested():
                 for replica in self._activate_all():
-                    replica.comparison.ask()
+                    replica.state_check.request()
             case Stopping():
                 self.stopping = True
                 self._save_log_time(outbox)
@@ -431,7 +432,7 @@ class ReplicaManager:
             else:
                 result = error_result(
                     WRONG_GROUP,
-                    f"this node holds no replica of group {group}; refresh the table",
+                    f"this node holds no replica of group {group}; reload the partition table",
                     leader=self.directory.holder_address(group),
                 )
             outbox.reply(connection, group, list(ids), [result] * len(ids), 0, 0, 0)
@@ -440,9 +441,9 @@ class ReplicaManager:
 
     def _receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
         if isinstance(envelope.message, (GroupCall, GroupAnswer)):
-            request = self._calls.receive(peer, envelope, outbox)
+            request = self._group_requests.receive(peer, envelope, outbox)
             if request is not None:
-                self._take(request, outbox)
+                self._handle(request, outbox)
             return
         replica = self.replicas.get(envelope.group)
         target = envelope.target_replica
@@ -471,7 +472,7 @@ class ReplicaManager:
         members = self.directory.contacts()
         return self._membership.auth_obstacle() or self._plaintext_peers.obstacle(members)
 
-    def _hint(self, peer: NodeId, *, connected: bool) -> None:
+    def _report_connection(self, peer: NodeId, *, connected: bool) -> None:
         for replica in self._activate_all():
             other = replica.consensus.configuration.replica_of(peer)
             if other is None:
@@ -482,7 +483,10 @@ class ReplicaManager:
                 replica.consensus.connection_lost(other)
 
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
-        """Drain the consensus cores. Send held messages immediately if no write is pending."""
+        """Collect the output of each replica's consensus core.
+
+        Messages that must wait for a log write are sent immediately if no write is pending.
+        """
         while replicas:
             for replica in replicas:
                 while replica.consensus.has_ready():
@@ -528,15 +532,15 @@ class ReplicaManager:
             self.disk_full = False
         self._replicas.ticks += 1
         self.access.tick(self._now)
-        self._watching.judge_again(outbox)
-        self._calls.tick()
+        self._watches.reauthorize(outbox)
+        self._group_requests.tick()
         sending = sum(replica.transfers.is_sending for replica in self.replicas.values())
         ticks = self._replicas.ticks
         self._skipper.reset()
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
             replica.requests.stopping = self.stopping
-            replica.consensus.watched = self._watching.is_watched(replica.group)
+            replica.consensus.watched = self._watches.is_watched(replica.group)
             replica.free_bytes, replica.resume_bytes = free_bytes, resume
             replica.consensus.advance_to(ticks - 1)
             if replica.tick(self._now, self.disk_full, self.peers, outbox):
@@ -544,12 +548,12 @@ class ReplicaManager:
             else:
                 self._skipper.check(replica)
             if replica.is_leader:
-                self._calls.run_deferred_requests(replica, outbox)
+                self._group_requests.run_deferred_requests(replica, outbox)
             if self.disk_full:
                 leave_full_disk(self._activate(replica), self.peers)
         if self._collect_garbage():
             self._skipper.stay_awake()
-        self._checkpoints.watch(disk_full=self.disk_full)
+        self._checkpoints.check_logs(disk_full=self.disk_full)
         if self.stopping:
             self._hand_over()
         else:
@@ -561,9 +565,7 @@ class ReplicaManager:
                     del self._active[group]
 
     def _collect_garbage(self) -> bool:
-        """Delete one slice of compacted rows, in one group per tick. Return False if
-        none remain.
-        """
+        """Delete a limited number of compacted rows in one group. Return False if none remain."""
         groups = sorted(self.replicas)
         last = bisect_right(groups, self._last_collected)
         for group in groups[last:] + groups[:last]:
@@ -593,7 +595,7 @@ class ReplicaManager:
                 # The entry must be appended now: a transfer of leadership blocks proposals.
                 replica.requests.propose(self._level, outbox)
             elif replica.consensus.leader is not None:
-                self._calls.ask(replica.group, timestamp_command(), outbox)
+                self._group_requests.call(replica.group, timestamp_command(), outbox)
 
     def _hand_over(self) -> None:
         """Transfer all leaderships, or step down, because the node is about to stop."""
@@ -605,7 +607,7 @@ class ReplicaManager:
         """Advance snapshot transfers. A complete snapshot is flushed before it is installed."""
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
-        if not replica.comparison.is_in_doubt:
+        if not replica.state_check.lacks_majority:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()
         if receiver is not None:
@@ -616,7 +618,7 @@ class ReplicaManager:
     # --- Read-only access ---
 
     def view(self, group: GroupId) -> GroupView | None:
-        """Return a view of a partition between turns, or None if its state is not available."""
+        """Return a read-only snapshot of a partition, or None if this node lacks its state."""
         replica = self.replicas.get(group)
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
@@ -630,7 +632,7 @@ class ReplicaManager:
     @property
     def watches(self) -> int:
         """The number of client watches on this node."""
-        return self._watching.count
+        return self._watches.count
 
     @property
     def leads(self) -> bool:
@@ -639,7 +641,7 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the log time at ``Stopping`` is durable for every group with leases."""
+        """Whether every group with leases has durably recorded its log time at shutdown."""
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time
             for group, log_time in self._log_time_at_stop.items()
@@ -647,10 +649,10 @@ class ReplicaManager:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the node's state is inconsistent. Call only between turns."""
+        """Raise AssertionError if the node's state is inconsistent. Do not call during ``turn``."""
         assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
-        self._watching.check_invariants()
+        self._watches.check_invariants()
         spaces = [replica.space for replica in self.replicas.values()]
         assert len(set(spaces)) == len(spaces), "two replicas share a space"
         for replica in self.replicas.values():

@@ -2,7 +2,8 @@
 
 A replica is created from the write-ahead log, the bootstrap record or a leader's message. Only this
 module assembles its three parts, which must be consistent: a consensus core with the contents of
-the write-ahead log, a state machine on the rows of a *space*, and the bookkeeping between them.
+the write-ahead log, a state machine on the rows of a *space* (a key prefix in the storage engine),
+and the bookkeeping between them.
 """
 
 from collections.abc import Callable
@@ -217,13 +218,13 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Return whether this node has retired `replica` or has seen a higher id in `group`."""
+        """Return whether this node has removed `replica` or has seen a higher id in `group`."""
         present = self.by_group.get(group)
         known = self.retired.get(group, 0) if present is None else present.replica - 1
         return replica <= known
 
     def _make_machine(self, group: GroupId, space: int) -> StateMachine:
-        """Return the state machine of `group` on the rows of `space`."""
+        """Return the state machine of `group`, stored under the key prefix of `space`."""
         assert self.bootstrap is not None
         if group == CATALOG_GROUP:
             return CatalogMachine(
@@ -246,7 +247,7 @@ class ReplicaRegistry:
         )
 
     def take_unwritten(self) -> list[Record]:
-        """Return and clear the records that the next write must start with."""
+        """Return and clear the log records from recovery, which the next write must start with."""
         records, self._unwritten = self._unwritten, []
         return records
 
@@ -255,7 +256,7 @@ class ReplicaRegistry:
         return self._last_transfer
 
     def _new_space(self) -> int:
-        """Return a new space number, which is never reused while the node runs.
+        """Return the number of a new space (a key prefix), never reused while the node runs.
 
         A space that no record refers to is deleted at startup.
         """

@@ -46,7 +46,7 @@ class TickSkipper:
         self._is_idle = False
 
     def reset(self) -> None:
-        """Assume that the node is idle. The caller must then check every replica."""
+        """Mark the node as idle. The caller must then pass every replica to ``check``."""
         self._is_idle = True
 
     def stay_awake(self) -> None:
@@ -58,7 +58,7 @@ class TickSkipper:
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Check the `active` replicas, and whether a write to the log is in flight."""
+        """Do not skip the next tick if a log write is in flight or an `active` replica is busy."""
         if self._writes:
             self._is_idle = False
         if self._is_idle:
@@ -66,7 +66,7 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Check only the consensus core of `replica`, after an event that changed nothing else."""
+        """Do not skip the next tick if the consensus core of `replica` needs it."""
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 
     @property
@@ -101,7 +101,7 @@ def is_idle(replica: Replica, ticks: int) -> bool:
     """Return whether `replica` has no work in the next `ticks` ticks, except for heartbeats."""
     if replica.consensus.rebuilding or replica.transfers.in_progress or replica.has_backlog:
         return False
-    if not _has_no_timer(replica.consensus, ticks) or replica.comparison.needs_ticks:
+    if not _has_no_timer(replica.consensus, ticks) or replica.state_check.needs_ticks:
         return False
     if not replica.is_leader:
         return True

@@ -1,7 +1,7 @@
 """The watches of a node's clients, across all connections and groups.
 
-This module creates and ends watches, enforces limits, and parks the watches of slow clients. At the
-end of each turn, after the rows are written, it lets each group deliver its events (see
+This module creates and ends watches, enforces limits, and pauses the watches of slow clients. After
+each batch of events, once the rows are written, it lets each group deliver its events (see
 ``kv.watch``).
 """
 
@@ -79,7 +79,7 @@ class WatchManager:
     """The watches of one node. ``replicas`` is the ReplicaManager's table.
 
     Any replica serves watches from its applied state, whether that came from the log or from a
-    snapshot. Without watches, a turn only checks for empty dictionaries.
+    snapshot.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class WatchManager:
 
     # --- Client requests ---
 
-    def ask(self, event: WatchesRequested, outbox: Outbox) -> None:
+    def handle(self, event: WatchesRequested, outbox: Outbox) -> None:
         """Create and cancel a connection's watches, and record its progress requests."""
         watcher = self._watchers.setdefault(
             event.connection, ConnectionWatches(identity=event.identity)
@@ -111,51 +111,59 @@ class WatchManager:
         for created in event.created:
             assert created.watch > watcher.newest, "watch ids must increase"
             watcher.newest = created.watch
-            refusal = self._refuse(event.connection, watcher, created)
-            if refusal is None:
+            rejection = self._check(event.connection, watcher, created)
+            if rejection is None:
                 self._begin(event.connection, watcher, created)
             else:
-                outbox.watched(event.connection).ended.append((created.watch, refusal))
+                outbox.watched(event.connection).ended.append((created.watch, rejection))
         for number in event.cancelled:
             self._forget(watcher, number)
         for group in event.progress:
             self._due_progress[event.connection, group] = True
 
-    def _refuse(
+    def _check(
         self, connection: int, watcher: ConnectionWatches, created: WatchCreate
     ) -> Error | None:
         """Return why a watch cannot be created, or None. ``serve`` reports a missing group."""
-        denied = self._access.refuse_watch(connection, watcher.identity, created)
+        denied = self._access.check_watch(connection, watcher.identity, created)
         if denied is not None:
             return denied
         key, range_end = created.key, created.range_end
+        key_max = self._config.key_bytes_max
         stream_max, node_max = self._config.client_watches_max, self._config.watches_max
         if not key and not range_end:
-            return _error(INVALID_REQUEST, "the key is empty")
+            return _error(INVALID_REQUEST, "the key of the watch is empty; give a key or a range")
         if range_end not in (b"", KEY_SPACE_END) and range_end <= key:
             return _error(INVALID_REQUEST, "range_end must be greater than key")
-        if max(len(key), len(range_end) - 1) > self._config.key_bytes_max:
-            return _error(LIMIT_EXCEEDED, "the key is longer than key_bytes_max")
+        if max(len(key), len(range_end) - 1) > key_max:
+            return _error(
+                LIMIT_EXCEEDED,
+                f"the key or range_end is longer than key_bytes_max ({key_max} bytes)",
+            )
         if created.from_revision < 0:
             return _error(
-                INVALID_REQUEST, f"revision {created.from_revision} is negative; 0 means now"
+                INVALID_REQUEST,
+                f"revision {created.from_revision} is negative; use 0 to watch from now",
             )
         if len(watcher.watches) >= stream_max:
-            return _error(LIMIT_EXCEEDED, f"a stream carries at most {stream_max} watches")
-        rights = self._access.known_rights(watcher.identity)
-        own_max = 0 if rights is None else self._config.user_watches_max
+            reason = f"this stream has client_watches_max ({stream_max}) watches; close some"
+            return _error(LIMIT_EXCEEDED, reason)
+        permissions = self._access.known_permissions(watcher.identity)
+        own_max = 0 if permissions is None else self._config.user_watches_max
         exceeded = exceeded_limit(
             self.count,
             node_max,
             self._by_user[watcher.user],
             own_max,
-            is_administrator=rights is not None and rights.is_administrator,
+            is_administrator=permissions is not None and permissions.is_administrator,
         )
         if exceeded == "user":
             reason = f"this user has user_watches_max ({own_max}) watches on this node; close some"
             return _error(LIMIT_EXCEEDED, reason)
         if exceeded == "total":
-            error = _error(BUSY, f"this node serves its limit of {node_max} watches; try another")
+            error = _error(
+                BUSY, f"this node has watches_max ({node_max}) watches; try another node"
+            )
             error.retry_after_ms = BUSY_RETRY_MS
             return error
         return None
@@ -202,7 +210,7 @@ class WatchManager:
             if not self._by_user[watcher.user]:
                 del self._by_user[watcher.user]
 
-    def judge_again(self, outbox: Outbox) -> None:
+    def reauthorize(self, outbox: Outbox) -> None:
         """End the watches whose users have lost permission for them. Called once per tick."""
         if self._checked_version == self._access.version:
             return
@@ -211,7 +219,7 @@ class WatchManager:
             for number, (_, watch) in list(watcher.watches.items()):
                 wanted = watch.watch_filter
                 created = WatchCreate(key=wanted.key, range_end=wanted.range_end)
-                denied = self._access.refuse_watch(connection, watcher.identity, created)
+                denied = self._access.check_watch(connection, watcher.identity, created)
                 if denied is None:
                     continue
                 if denied.code == UNAUTHENTICATED and watcher.identity is None:
@@ -224,7 +232,7 @@ class WatchManager:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Park the watches of a client that has too many queued replies."""
+        """Pause the watches of a client that has too many queued replies."""
         watcher = self._watchers.get(connection)
         if watcher is not None:
             watcher.is_paused = True
@@ -249,7 +257,7 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Deliver events within the turn's budget. `now` is the time of the turn."""
+        """Deliver watch events within the work budget of `outbox`. `now` is in milliseconds."""
         if not self._groups and not self._due_progress:
             return
         for group, watches in list(self._groups.items()):
@@ -275,7 +283,7 @@ class WatchManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether events remain to be delivered in another turn."""
+        """Whether any watch has events that have not been delivered yet."""
         return any(
             (changes := self._changes(group)) is not None and watches.has_work(changes)
             for group, watches in self._groups.items()
@@ -330,7 +338,9 @@ class WatchManager:
         elif group in self._replicas and self._replicas[group].consensus.rebuilding:
             error = _error(TOO_STALE, "this replica is waiting for a snapshot; try another node")
         else:
-            error = _error(WRONG_GROUP, f"this node cannot watch group {group}; try another")
+            error = _error(
+                WRONG_GROUP, f"this node has no replica of group {group}; try another node"
+            )
         for watch in list(self._groups[group].members):
             self._end_watch(watch, error, outbox)
 
@@ -353,7 +363,7 @@ class WatchManager:
             for group, watches in self._groups.items():
                 for watch in watches.members:
                     self._due_progress.setdefault((watch.connection, group), False)
-        for (connection, group), is_asked in list(self._due_progress.items()):
+        for (connection, group), is_requested in list(self._due_progress.items()):
             watcher, changes = self._watchers.get(connection), self._changes(group)
             if watcher is None or changes is None:
                 del self._due_progress[connection, group]
@@ -363,7 +373,7 @@ class WatchManager:
             position, newest = watcher.reached(group, changes.next_position)
             if position == changes.next_position:
                 del self._due_progress[connection, group]
-            elif is_asked:
+            elif is_requested:
                 self._due_progress[connection, group] = False
             else:
                 continue

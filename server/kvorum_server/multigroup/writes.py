@@ -1,8 +1,9 @@
 """Unconfirmed write-ahead log writes, and the messages and actions that wait for them.
 
-The records of a turn become one numbered Write. Messages and actions that depend on it stay here
-until the shell reports ``Appended``. Output without records of its own, such as the acknowledgement
-of earlier entries, waits for the newest write in flight. Writes are confirmed in order.
+The log records from one batch of events become one numbered Write. Messages and actions that depend
+on it stay here until the log writer reports ``Appended``. Output without records of its own, such
+as the acknowledgement of earlier entries, waits for the newest write in flight. Writes are
+confirmed in order.
 """
 
 import itertools
@@ -35,7 +36,10 @@ class Writes:
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Take the turn's records and held output. Return the Write, or None without records."""
+        """Return a Write for the log records in `outbox`, or None if there are none.
+
+        The messages and callbacks in `outbox` that need a durable write are kept until ``confirm``.
+        """
         if outbox.records:
             self._last += 1
             self._in_flight.append(PendingWrite(self._last, outbox.held, outbox.when_durable))

@@ -44,10 +44,10 @@ class Health:
         """
         replicas = self._manager.replicas
         partitions = (one for group, one in replicas.items() if group != CATALOG_GROUP)
-        if any(replica.consensus.hears_leader for replica in partitions):
+        if any(replica.consensus.has_leader_contact for replica in partitions):
             return True
         catalog = replicas.get(CATALOG_GROUP)
-        return len(replicas) == 1 and catalog is not None and catalog.consensus.hears_leader
+        return len(replicas) == 1 and catalog is not None and catalog.consensus.has_leader_contact
 
     def checks(self) -> tuple[Check, ...]:
         """Return all readiness checks, in the order in which a starting node passes them."""

@@ -30,7 +30,7 @@ class LeaderlessGroups:
     def check(self, now: float) -> None:
         """Check all groups and log if necessary. Called periodically."""
         replicas = self._manager.replicas.items()
-        missing = [group for group, replica in replicas if not replica.consensus.hears_leader]
+        missing = [group for group, replica in replicas if not replica.consensus.has_leader_contact]
         self._since = {group: self._since.get(group, now) for group in missing}
         late = [group for group in missing if now - self._since[group] > self._grace_seconds]
         if late and now - self._warned_at >= REPEAT_SECONDS:

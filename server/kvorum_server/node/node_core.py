@@ -1,8 +1,8 @@
-"""The sans-I/O core of a node: collects events, runs turns and carries out their effects.
+"""The sans-I/O core of a node: processes events in batches and carries out their effects.
 
-All events that arrived since the last turn form the next turn. A turn is scheduled when its first
-event arrives, so turns get larger under load instead of more frequent. The core connects the
-ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
+A *turn* processes all events that have arrived since the previous turn. A turn is scheduled when
+its first event arrives, so turns get larger under load instead of more frequent. The core connects
+the ReplicaManager to the log writer, the peer and client streams, and the per-tick checks.
 
 A driver supplies time, threads and connections: ``node.py`` uses asyncio, and the simulator uses
 virtual ones. Any exception from a method stops the node.
@@ -51,7 +51,7 @@ MEETING_TICKS = 10 * SECOND_TICKS
 """Ticks after startup to wait for another member to report its address."""
 
 HELLO_TICKS = 8
-"""Ticks after which the hello is refreshed even if no replica has changed its role."""
+"""Ticks after which the ServerHello message is rebuilt even if no replica has changed its role."""
 
 
 class Driver(Protocol):
@@ -62,7 +62,7 @@ class Driver(Protocol):
         ...
 
     def turn_soon(self) -> None:
-        """Schedule a turn. Not called again until that turn has run."""
+        """Schedule a call of ``NodeCore.turn``. Not called again until that call has run."""
         ...
 
     def tick_at(self, at: float) -> None:
@@ -91,10 +91,13 @@ class Driver(Protocol):
 
 
 class NodeCore:
-    """Created after the log and state are open. ``now`` is monotonic time in seconds."""
+    """Connects a node's replicas to its log writer and its peer and client streams.
+
+    It is created after the log and the state are open. ``now`` is monotonic time in seconds.
+    """
 
     _failure: Exception | None = None
-    """An exception from between two turns, which the next turn raises."""
+    """An exception from ``post``, which the next call of ``turn`` raises."""
 
     def __init__(
         self,
@@ -172,13 +175,13 @@ class NodeCore:
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
-        """Return the current hello for clients."""
+        """Return the ServerHello message that a client receives when it connects."""
         return self._hello.hello
 
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Process an event directly or queue it, and schedule a turn if one is needed."""
+        """Process `event` immediately or queue it, and schedule ``turn`` if work remains."""
         left = event if self._turn_is_due else self._absorb(event)
         if left is not None:
             self._inbox.append(left)
@@ -189,7 +192,7 @@ class NodeCore:
             self._wake_when_due()
 
     def _absorb(self, event: Event) -> Event | None:
-        """Process `event` outside a turn if possible, and return the part that needs a turn."""
+        """Process `event` immediately if possible, and return the part that must be queued."""
         now = self._driver.clock()
         try:
             self._count_skipped_ticks(now)
@@ -207,9 +210,9 @@ class NodeCore:
         return len(self._inbox) >= self.config.inbox_events_max
 
     def turn(self, now: float, waited: float = 0.0) -> Effects:
-        """Run a turn and return its effects, none of which has been carried out yet.
+        """Process all queued events and return their effects, for ``carry_out``.
 
-        `now` is the node's time in seconds, and `waited` is the time since the turn was scheduled.
+        `now` is the node's time in seconds, and `waited` is the time since this call was scheduled.
         """
         if self._failure is not None:
             raise self._failure
@@ -222,7 +225,7 @@ class NodeCore:
         return effects
 
     def carry_out(self, effects: Effects) -> Iterator[str]:
-        """Carry out the effects of a turn, in the order that the safety guarantees require.
+        """Send the messages and start the writes in `effects`, in the order that safety requires.
 
         Yield the name of each step before it runs, so that the simulator can crash the node there.
         """
@@ -263,7 +266,7 @@ class NodeCore:
     # --- Ticks ---
 
     def _skippable_ticks(self, effects: Effects) -> int:
-        """Return how many ticks the node may sleep through after a turn with `effects`."""
+        """Return how many ticks the node may sleep through after it has produced `effects`."""
         if (
             effects.transitions
             or self._flush is not None
@@ -303,7 +306,7 @@ class NodeCore:
         return self._ticks // every != self._checked_at // every
 
     def _run_periodic_checks(self, now: float) -> None:
-        """Run the periodic checks of disk space, the log, the hello and the peers."""
+        """Run the periodic checks of disk space, the log, the ServerHello and the peers."""
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()

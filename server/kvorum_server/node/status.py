@@ -50,7 +50,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
             group_status(
                 replica,
                 manager.directory.name_of(manager.directory.leader_of(group))
-                if replica.consensus.hears_leader
+                if replica.consensus.has_leader_contact
                 else "",
                 node.last_backups.of.get(group, 0.0),
             )
@@ -182,7 +182,7 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
             found.append(
                 f"group {group}: rebuilding the state; waiting for a snapshot from the leader"
             )
-        verdict = replica.comparison.verdict
+        verdict = replica.state_check.last_result
         if replica.is_leader and verdict is not None and verdict.differs:
             found.append(f"group {group}: {verdict.describe()}")
     return found
@@ -192,8 +192,8 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
     """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
-    verdict = replica.comparison.verdict
-    compared_index, compared_log_time = replica.comparison.agreed_at
+    verdict = replica.state_check.last_result
+    compared_index, compared_log_time = replica.state_check.agreed_at
     configuration = status.configuration
     voters = len(configuration.voters)
     return GroupStatus(
@@ -241,7 +241,7 @@ def replica_statuses(status: Status) -> list[ReplicaStatus]:
             if member.replica in configuration.outgoing
             else "learner",
             matched=status.matched.get(member.replica, 0),
-            heard=member.replica in status.heard_replicas,
+            heard=member.replica in status.responsive_replicas,
         )
         for member in configuration.members
     ]

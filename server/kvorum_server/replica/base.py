@@ -8,7 +8,7 @@ reach each other through it. It is a base class because mypyc compiles no fast c
 from collections.abc import Callable
 
 from kvorum_server.consensus.core import ConsensusCore
-from kvorum_server.consensus.ready import ProposeRefusal
+from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.timing import LogMoments
@@ -30,7 +30,11 @@ UNKNOWN_SENDERS_MAX = 16
 
 
 class ReplicaBase:
-    """A consensus core and a state machine. ``machine`` is stored in the rows of ``space``."""
+    """A replica's consensus core and state machine, with methods to send messages and replies.
+
+    ``space`` identifies the key prefix under which the storage engine holds the rows of
+    ``machine``.
+    """
 
     def __init__(
         self,
@@ -64,13 +68,13 @@ class ReplicaBase:
     # --- Time and role ---
 
     def at(self, now: int) -> None:
-        """Start a turn at `now`, in milliseconds of the node's monotonic clock."""
+        """Set the current time to `now`, in milliseconds of the node's monotonic clock."""
         self._now = now
         self.consensus.at(now)
 
     @property
     def log_time(self) -> int:
-        """The group's log time on this replica, in milliseconds."""
+        """The group's log time in milliseconds: the clock by which leases and sessions expire."""
         return self.consensus.log_time
 
     @property
@@ -84,7 +88,7 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Return an upper estimate of the log time `milliseconds` ago.
+        """Return an upper estimate of the group's log time (its shared clock) `milliseconds` ago.
 
         A follower adds the time since it was last known to be up to date.
         """
@@ -94,7 +98,7 @@ class ReplicaBase:
 
     # --- Log and state ---
 
-    def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRefusal:
+    def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRejection:
         """Append an entry stamped with the group's log time, if this replica is the leader."""
         return self.consensus.propose(kind, self.log_time, level, payload)
 
@@ -110,7 +114,7 @@ class ReplicaBase:
         """
         if self.group == CATALOG_GROUP:
             return False
-        return self.disk_full or not self.consensus.quorum_has_room()
+        return self.disk_full or not self.consensus.quorum_has_space()
 
     def disk_full_reason(self) -> str | None:
         """Return why writes are rejected for lack of disk space, or None if they are not."""
@@ -148,7 +152,7 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass a consensus message to the core. Any other message is only logged as a removal."""
+        """Pass a consensus message to the consensus core. Log any other message as "removed"."""
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
         else:
@@ -156,8 +160,8 @@ class ReplicaBase:
                 self.transition("removed", {"by": source, "replica": self.replica})
             )
 
-    def answer(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
-        """Queue results for one client."""
+    def reply(self, connection: int, ids: list[int], results: list[bytes], outbox: Outbox) -> None:
+        """Queue the `results` of the requests `ids` for one client connection."""
         if ids:
             term, revision = self.consensus.term, self.machine.status().revision
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)

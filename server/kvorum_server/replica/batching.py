@@ -72,14 +72,14 @@ class Batch:
     submissions: list[Submission] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
     """The command name of each submission, as in the schema."""
-    takers: list[tuple[int, list[int]]] = field(default_factory=list)
+    clients: list[tuple[int, list[int]]] = field(default_factory=list)
     """(connection, ids) in the order of the submissions."""
     encoded: list[bytes] = field(default_factory=list)
     size: int = 0
     weight: int = 0
     arrived_at: float = 0.0
     taken_at: float = 0.0
-    """Time of the turn that created the entry; see ``Outbox``."""
+    """The time in seconds at which the entry was created; used for metrics."""
 
     def payload(self) -> bytes:
         """Return the payload of the entry."""
@@ -93,8 +93,8 @@ class Admitted:
     submissions: list[Submission]
     ids: list[int]
     encoded: bytes
-    refused_ids: list[int] = field(default_factory=list)
-    refusals: list[bytes] = field(default_factory=list)
+    rejected_ids: list[int] = field(default_factory=list)
+    rejections: list[bytes] = field(default_factory=list)
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
@@ -127,7 +127,7 @@ def admit(
     *,
     level: int,
     log_time: int = 0,
-    of_node: bool = False,
+    from_node: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
     """Parse and validate an encoded CommandBatch that has one id per submission.
@@ -135,7 +135,7 @@ def admit(
     Args:
         disk_full_reason: If set, only ``FREEING_COMMANDS`` are accepted.
         level: The feature level of the entry that will contain the commands.
-        of_node: Whether the sender is another node instead of a client.
+        from_node: Whether the sender is another node instead of a client.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
     try:
@@ -144,10 +144,13 @@ def admit(
         return _all_malformed(ids, "the commands are not a valid encoded CommandBatch")
     submissions = batch.submissions[:]
     if len(submissions) != len(ids):
-        return _all_malformed(ids, f"{len(submissions)} commands came with {len(ids)} ids")
-    if level >= USERS_LEVEL and _sign(submissions, authorizer, level):
+        return _all_malformed(
+            ids,
+            f"the batch has {len(submissions)} commands but {len(ids)} request ids",
+        )
+    if level >= USERS_LEVEL and _add_user(submissions, authorizer, level):
         commands = CommandBatch(submissions=submissions).SerializeToString()
-    refusals: dict[int, bytes] = {}
+    rejections: dict[int, bytes] = {}
     batch.DiscardUnknownFields()
     # Identical bytes prove that there were no unknown fields. Otherwise there may have been some,
     # or the client merely encodes differently.
@@ -155,36 +158,42 @@ def admit(
     if not is_unchanged and _has_unknown_fields(CommandBatch.FromString(commands)):
         for position, submission in enumerate(CommandBatch.FromString(commands).submissions):
             if _has_unknown_fields(submission):
-                refusals[position] = error_result(
+                rejections[position] = error_result(
                     MALFORMED,
                     "the command has fields that this cluster's feature level does not define; "
                     "use a client of the cluster's version",
                 )
-        if not refusals:
-            return _all_malformed(ids, "the batch has fields that are not defined")
+        if not rejections:
+            return _all_malformed(
+                ids, "the CommandBatch has unknown fields; use a client of the cluster's version"
+            )
     yielding = machine.must_yield(submissions, log_time)
     if yielding and level >= RESERVATION_LEVEL:
         commands = _mark_yielding(submissions, yielding)
     elif yielding:
-        refusals = _reject_prepares(submissions, yielding) | refusals
+        rejections = _reject_prepares(submissions, yielding) | rejections
     for position, submission in enumerate(submissions):
         error = None if authorizer is None else authorizer.command(submission)
-        if error is None and not (of_node and submission.WhichOneof("command") in NODE_COMMANDS):
-            error = machine.admit(submission) or _refuse_request_id(submission, level)
+        if error is None and not (from_node and submission.WhichOneof("command") in NODE_COMMANDS):
+            error = machine.admit(submission) or _check_request_id(submission, level)
         if error is not None:
-            refusals.setdefault(position, Result(error=error).SerializeToString())
+            rejections.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
-            refusals.setdefault(position, opened)  # the result is returned without a log entry
+            rejections.setdefault(position, opened)  # the result is returned without a log entry
         elif disk_full_reason and submission.WhichOneof("command") not in FREEING_COMMANDS:
             remedy = "delete keys or compact, or add disk space"
-            refusals.setdefault(position, error_result(DISK_FULL, f"{disk_full_reason}; {remedy}"))
-    if not refusals:
+            rejections.setdefault(
+                position, error_result(DISK_FULL, f"{disk_full_reason}; {remedy}")
+            )
+    if not rejections:
         return Admitted(submissions, list(ids), commands)
-    return _without(submissions, ids, refusals)
+    return _without(submissions, ids, rejections)
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set ``must_yield`` at ``positions``, and return the encoded batch.
+    """Mark the commands at `positions` as blocked by a queued transaction.
+
+    Return the encoded batch.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.
@@ -195,12 +204,15 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return LOCKED for each prepare at ``positions``. Below level 5 nothing else can yield."""
+    """Return a LOCKED result for each transaction prepare at `positions`.
+
+    Below feature level 5, no other command can be made to wait for a queued transaction.
+    """
     result = locked().result().SerializeToString()
     return {index: result for index in positions if submissions[index].HasField("prepare")}
 
 
-def _sign(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
+def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
     """Add the user and the user's limits to each command. Return whether any command changed.
 
     Leases that the user must not renew are removed from keep-alives.
@@ -221,7 +233,7 @@ def _sign(submissions: Iterable[Submission], authorizer: Authorizer | None, leve
     return has_changed
 
 
-def _refuse_request_id(submission: Submission, level: int) -> Error | None:
+def _check_request_id(submission: Submission, level: int) -> Error | None:
     if level >= REQUEST_IDS_LEVEL or submission.session or not submission.HasField("request"):
         return None
     return Error(
@@ -232,15 +244,15 @@ def _refuse_request_id(submission: Submission, level: int) -> Error | None:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Reject an urgent batch unless it contains only keep-alives, which alone may skip
-    the queue.
-    """
+    """Reject a batch that is marked as urgent unless it contains only lease keep-alives."""
     if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
         return admitted
-    refusal = error_result(INVALID_REQUEST, "only LeaseKeepAlive may be urgent")
-    ids = admitted.ids + admitted.refused_ids
-    refusals = [refusal] * len(admitted.ids) + admitted.refusals
-    return Admitted([], [], b"", ids, refusals)
+    rejection = error_result(
+        INVALID_REQUEST, "a batch marked as urgent may contain only LeaseKeepAlive commands"
+    )
+    ids = admitted.ids + admitted.rejected_ids
+    rejections = [rejection] * len(admitted.ids) + admitted.rejections
+    return Admitted([], [], b"", ids, rejections)
 
 
 def _has_unknown_fields(message: CommandBatch | Submission) -> bool:
@@ -251,27 +263,27 @@ def _has_unknown_fields(message: CommandBatch | Submission) -> bool:
 
 
 def _all_malformed(ids: tuple[int, ...], reason: str) -> Admitted:
-    refusal = error_result(MALFORMED, reason)
-    return Admitted([], [], b"", list(ids), [refusal] * len(ids))
+    rejection = error_result(MALFORMED, reason)
+    return Admitted([], [], b"", list(ids), [rejection] * len(ids))
 
 
 def _without(
-    submissions: list[Submission], ids: tuple[int, ...], refusals: dict[int, bytes]
+    submissions: list[Submission], ids: tuple[int, ...], rejections: dict[int, bytes]
 ) -> Admitted:
-    kept = [position for position in range(len(ids)) if position not in refusals]
+    kept = [position for position in range(len(ids)) if position not in rejections]
     kept_submissions = [submissions[position] for position in kept]
     encoded = CommandBatch(submissions=kept_submissions).SerializeToString()
     return Admitted(
         kept_submissions,
         [ids[position] for position in kept],
         encoded,
-        [ids[position] for position in refusals],
-        list(refusals.values()),
+        [ids[position] for position in rejections],
+        list(rejections.values()),
     )
 
 
 class Batcher:
-    """Packs a turn's admitted commands into as few entries as the limits allow.
+    """Packs admitted commands into as few log entries as the limits allow.
 
     An entry is applied in one step on every replica, which delays heartbeats. Entries are therefore
     limited by *weight* as well as size: a command that may touch a thousand keys counts as a
@@ -304,7 +316,7 @@ class Batcher:
         batch = self._batch_that_fits(weight, len(admitted.encoded))
         batch.submissions += admitted.submissions
         batch.operations += operations
-        batch.takers.append((connection, admitted.ids))
+        batch.clients.append((connection, admitted.ids))
         batch.encoded.append(admitted.encoded)
         batch.size += len(admitted.encoded)
         batch.weight += weight
@@ -360,6 +372,6 @@ class Batcher:
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:
-        """Return and clear this turn's batches."""
+        """Return and clear the collected batches."""
         batches, self.batches = self.batches, []
         return batches

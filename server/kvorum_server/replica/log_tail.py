@@ -1,9 +1,9 @@
 """Entries committed during a snapshot transfer, kept on disk for the receiving replica.
 
 The in-memory log may be compacted before a large snapshot has arrived. From the start of the first
-transfer, the leader therefore also stores each applied entry as a row in a separate space. After
-its snapshot, the replica receives these entries and then continues from the log. No record refers
-to the space, so a restart deletes it.
+transfer, the leader therefore also stores each applied entry as a row in a separate space (key
+prefix). After its snapshot, the replica receives these entries and then continues from the log. No
+record refers to the space, so a restart deletes it.
 """
 
 from kvorum_server.consensus.log import entry_bytes
@@ -30,13 +30,13 @@ class LogTail:
         self._overlay.put(self._key(entry.index), encode_entries((entry,)))
         self._last_index = entry.index
 
-    def reaches_on_from(self, index: int) -> bool:
-        """Return whether the tail contains the entry after `index`."""
+    def has_entry_after(self, index: int) -> bool:
+        """Return whether the entry after `index` is stored here."""
         return self._start[0] <= index < self._last_index
 
     def after(self, index: int, bytes_max: int) -> tuple[int, tuple[Entry, ...]]:
         """Return the term at `index` and the next entries that fit `bytes_max` (at least one)."""
-        assert self.reaches_on_from(index)
+        assert self.has_entry_after(index)
         term = self._start[1] if index == self._start[0] else self._read(index).term
         entries: list[Entry] = []
         size = 0

@@ -1,6 +1,6 @@
-"""Collects the effects that the replicas of a node produce during one turn.
+"""Collects the effects that the replicas of a node produce for one batch of events.
 
-Effects are grouped by destination: one list per peer, and one Reply per client and group. The shell
+Effects are grouped by destination: one list per peer, and one Reply per client and group. The node
 can then send one frame to each, regardless of the number of groups and requests.
 """
 
@@ -39,12 +39,13 @@ URGENT = (
 """Messages that are placed first in a frame, because delaying them can cause an election."""
 
 SLICES_PER_TURN = 4
-"""The number of full ``scan_slice_rows`` slices that one turn may read."""
+"""Range queries may read this multiple of ``scan_slice_rows`` rows per batch of events."""
 
 
-WATCHING_PER_TURN = 4
-"""Watch events that a turn may deliver per command that it may apply. It exceeds 1 so that watches
-can catch up.
+WATCH_EVENTS_PER_COMMAND = 4
+"""The budget for watch events, as a multiple of the budget for applied commands.
+
+It exceeds 1 so that watches can catch up.
 """
 
 
@@ -75,7 +76,7 @@ class TurnBudget:
         """Rows to read for ranges."""
         self.reply_bytes = config.turn_reply_bytes_max
         """Bytes of query results."""
-        self.watch_effort = WATCHING_PER_TURN * config.apply_commands_max
+        self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
         """Events to examine and deliver for watches."""
 
 
@@ -128,7 +129,7 @@ class Outbox:
         log_time: int,
         revision: int,
     ) -> None:
-        """Queue results for a client. A turn has one Reply per client and group."""
+        """Queue results for a client. Results for the same client and group share one Reply."""
         assert len(ids) == len(results)
         if connection > 0 and errors_in(results):
             self._count_refusals(results)
@@ -147,7 +148,7 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Return this turn's watch output for `connection`, creating it if necessary."""
+        """Return the pending watch output for `connection`, creating it if necessary."""
         watched = self.watchers.get(connection)
         if watched is None:
             watched = self.watchers[connection] = Watched(connection)

@@ -1,8 +1,8 @@
 """Pending queries, from their arrival through the read-index round to the response.
 
-All linearizable queries of a turn share one read-index token (Ongaro's thesis, 6.4), so one round
-of heartbeats serves hundreds of them. The core returns each token with an index, and its queries
-wait here until that index is applied.
+All linearizable queries that arrive together share one read-index token (Ongaro's thesis, 6.4), so
+one round of heartbeats serves hundreds of them. The core returns each token with an index, and its
+queries wait here until that index is applied.
 
 On the leader, a query that is blocked by a transaction's lock also waits here. It is retried after
 the next entry, which is faster than a retry by the client.
@@ -34,7 +34,7 @@ Waiting = tuple[int, int, Query, float]
 
 
 class PendingRead:
-    """A query that may read the state, and its scan once that has started."""
+    """A query that is ready to run, with its range scan if one has started."""
 
     __slots__ = ("allowed_at", "arrived_at", "locked_since", "query", "scan")
 
@@ -164,7 +164,7 @@ class ReadQueue:
 
     @property
     def has_new(self) -> bool:
-        """Whether queries that need a read round arrived in this turn."""
+        """Whether any queued query still needs a read-index round to be started."""
         return bool(self._new)
 
     def seal(self) -> int:
@@ -178,20 +178,20 @@ class ReadQueue:
         """Allow the queries of `token` to run once `index` is applied."""
         self._allowed.append((index, self._sealed.pop(token, [])))
 
-    def refuse(self, token: int) -> list[tuple[int, int]]:
+    def reject(self, token: int) -> list[tuple[int, int]]:
         """Remove the queries of a rejected token and return their (connection, request id)."""
-        refused = self._sealed.pop(token, [])
-        self.waiting -= len(refused)
-        return [(connection, request) for connection, request, _, _ in refused]
+        rejected = self._sealed.pop(token, [])
+        self.waiting -= len(rejected)
+        return [(connection, request) for connection, request, _, _ in rejected]
 
     # --- Running queries ---
 
     def serve(self, outbox: Outbox) -> None:
-        """Run the queries that are ready, within the turn's budget.
+        """Run the queries that are ready, within the work budget of `outbox`.
 
         ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
-        Remaining queries continue in the next turn, which starts immediately. A long scan advances
-        by one slice per turn.
+        Remaining queries continue in the next call, which follows immediately. A long scan advances
+        by ``scan_slice_rows`` rows per call.
         """
         replica = self._replica
         applied = replica.applied[0]
@@ -204,93 +204,93 @@ class ReadQueue:
         if applied != self._locked_at:
             self.retry_blocked()
         if ready or self.has_work:
-            answers = ReadResponses(outbox, replica.group)
-            self._enqueue(ready, answers)
-            self._answer_points(answers)
-            self._advance_ranges(answers)
-            self.waiting -= answers.count
-            for connection, (ids, results) in answers.of.items():
-                replica.answer(connection, ids, results, outbox)
+            responses = ReadResponses(outbox, replica.group)
+            self._enqueue(ready, responses)
+            self._run_point_reads(responses)
+            self._advance_ranges(responses)
+            self.waiting -= responses.count
+            for connection, (ids, results) in responses.of.items():
+                replica.reply(connection, ids, results, outbox)
 
     @property
     def has_work(self) -> bool:
         """Whether any query is ready to run."""
         return self._points.is_ready or self._ranges.is_ready
 
-    def _enqueue(self, queries: list[Waiting], answers: "ReadResponses") -> None:
+    def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
         """Queue ready queries. Run single-key reads immediately if none are queued before them."""
-        budget, points = answers.budget, self._points
+        budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
-            reading = PendingRead(query, arrived_at, answers.moment)
+            read = PendingRead(query, arrived_at, responses.moment)
             if not query.HasField("get"):
-                self._ranges.put(connection, request, reading)
+                self._ranges.put(connection, request, read)
             elif is_queue_empty and budget.reply_bytes > 0:
-                self._answer_point(connection, request, reading, answers)
+                self._run_point_read(connection, request, read, responses)
             else:
-                points.put(connection, request, reading)
+                points.put(connection, request, read)
 
-    def _answer_points(self, answers: "ReadResponses") -> None:
+    def _run_point_reads(self, responses: "ReadResponses") -> None:
         """Run queued single-key reads, within the budget."""
-        budget = answers.budget
+        budget = responses.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
-            connection, request, reading = self._points.take()
-            self._answer_point(connection, request, reading, answers)
+            connection, request, read = self._points.take()
+            self._run_point_read(connection, request, read, responses)
 
-    def _answer_point(
+    def _run_point_read(
         self,
         connection: int,
         request: int,
-        reading: PendingRead,
-        answers: "ReadResponses",
+        read: PendingRead,
+        responses: "ReadResponses",
     ) -> None:
-        answers.budget.points -= 1
-        outcome = self._replica.machine.read(reading.query, self._replica.log_time)
+        responses.budget.points -= 1
+        outcome = self._replica.machine.read(read.query, self._replica.log_time)
         if isinstance(outcome, Result):
-            if not self._waits(connection, request, reading, outcome):
-                answers.add(connection, request, reading, outcome)
+            if not self._hold_if_locked(connection, request, read, outcome):
+                responses.add(connection, request, read, outcome)
         else:
-            reading.scan = outcome
+            read.scan = outcome
             self._open[connection] = self._open.get(connection, 0) + 1
-            self._ranges.put(connection, request, reading)
+            self._ranges.put(connection, request, read)
 
-    def _advance_ranges(self, answers: "ReadResponses") -> None:
-        """Read at most one slice of each queued range, within the row budget."""
+    def _advance_ranges(self, responses: "ReadResponses") -> None:
+        """Advance each queued range query by up to ``scan_slice_rows`` rows, within the budget."""
         replica = self._replica
-        budget = answers.budget
+        budget = responses.budget
         unfinished: list[tuple[int, int, PendingRead]] = []
         while budget.rows > 0 and budget.reply_bytes > 0 and self._ranges.is_ready:
-            connection, request, reading = self._ranges.take()
-            scan = reading.scan
+            connection, request, read = self._ranges.take()
+            scan = read.scan
             if scan is None:
-                budget.rows -= self._first_slice_rows(reading.query)
+                budget.rows -= self._first_slice_rows(read.query)
                 last_index, _ = replica.consensus.last
-                outcome = replica.machine.read(reading.query, replica.log_time, last_index)
+                outcome = replica.machine.read(read.query, replica.log_time, last_index)
             else:
                 budget.rows -= self._config.scan_slice_rows
                 self._close(connection)
                 outcome = scan.advance() or scan
             if isinstance(outcome, Result):
-                if not self._waits(connection, request, reading, outcome):
-                    answers.add(connection, request, reading, outcome)
+                if not self._hold_if_locked(connection, request, read, outcome):
+                    responses.add(connection, request, read, outcome)
             else:
-                reading.scan = outcome
+                read.scan = outcome
                 self._open[connection] = self._open.get(connection, 0) + 1
-                unfinished.append((connection, request, reading))
-        for connection, request, reading in unfinished:
+                unfinished.append((connection, request, read))
+        for connection, request, read in unfinished:
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
-            self._ranges.put(connection, request, reading, first=is_at_limit)
+            self._ranges.put(connection, request, read, first=is_at_limit)
 
     def _first_slice_rows(self, query: Query) -> int:
-        """Estimate the rows that the first slice of a range reads."""
+        """Estimate how many rows the first step of a range query reads."""
         slice_rows = self._config.scan_slice_rows
         if query.HasField("reserve"):
             return RANGE_ROWS_MIN
-        asked = query.range
-        if asked.count_only or asked.revision:
+        wanted = query.range
+        if wanted.count_only or wanted.revision:
             return slice_rows
         page = self._config.scan_page_keys_max
-        items = min(asked.limit, page) if asked.limit > 0 else page
+        items = min(wanted.limit, page) if wanted.limit > 0 else page
         return min(slice_rows, max(RANGE_ROWS_MIN, items))
 
     def _close(self, connection: int) -> None:
@@ -309,15 +309,15 @@ class ReadQueue:
     def retry_blocked(self) -> None:
         """Requeue the blocked queries, because their locks may have been released."""
         locked, self._locked = self._locked, []
-        for connection, request, reading in locked:
-            queue = self._points if reading.query.HasField("get") else self._ranges
-            queue.put(connection, request, reading)
+        for connection, request, read in locked:
+            queue = self._points if read.query.HasField("get") else self._ranges
+            queue.put(connection, request, read)
 
-    def _waits(
+    def _hold_if_locked(
         self,
         connection: int,
         request: int,
-        reading: PendingRead,
+        read: PendingRead,
         result: Result,
     ) -> bool:
         """Hold back a query that hit a lock, and return whether it was held back.
@@ -327,16 +327,16 @@ class ReadQueue:
         state after them.
         """
         replica = self._replica
-        query, log_time = reading.query, replica.log_time
+        query, log_time = read.query, replica.log_time
         if result.error.code != LOCKED or query.consistency == Query.STALE:
             return False
-        if reading.locked_since is None:
-            reading.locked_since = log_time
-        if not replica.is_leader or log_time - reading.locked_since > LOCKED_MS_MAX:
+        if read.locked_since is None:
+            read.locked_since = log_time
+        if not replica.is_leader or log_time - read.locked_since > LOCKED_MS_MAX:
             return False
         if query.consistency == Query.LINEARIZABLE and not query.asked_at:
             query.asked_at = result.error.log_time
-        self._locked.append((connection, request, reading))
+        self._locked.append((connection, request, read))
         self._locked_at = replica.applied[0]
         self._on_blocked()
         return True
@@ -358,10 +358,10 @@ class ReadQueue:
 
     def forget(self, connection: int) -> None:
         """Drop the queries of a disconnected client and close its scans."""
-        for reading in self._ranges.forget(connection):
+        for read in self._ranges.forget(connection):
             self.waiting -= 1
-            if reading.scan is not None:
-                reading.scan.close()
+            if read.scan is not None:
+                read.scan.close()
         self._open.pop(connection, None)
         self.waiting -= len(self._points.forget(connection))
         locked = len(self._locked)
@@ -383,22 +383,22 @@ class ReadQueue:
         waiting = [*self._new, *self._stale]
         for sealed in (*self._sealed.values(), *(queries for _, queries in self._allowed)):
             waiting += sealed
-        asking = [(connection, request) for connection, request, _, _ in waiting]
+        requests = [(connection, request) for connection, request, _, _ in waiting]
         self.retry_blocked()
-        for connection, request, reading in (*self._points.empty(), *self._ranges.empty()):
-            if reading.scan is not None:
-                reading.scan.close()
-            asking.append((connection, request))
+        for connection, request, read in (*self._points.empty(), *self._ranges.empty()):
+            if read.scan is not None:
+                read.scan.close()
+            requests.append((connection, request))
         self._new, self._stale = [], []
         self._sealed.clear()
         self._allowed.clear()
         self._open.clear()
         self.waiting = 0
-        return asking
+        return requests
 
 
 class ReadResponses:
-    """One turn's query results, by connection. Their size is charged to the turn's budget."""
+    """Collects query results by connection, and charges their size to the work budget."""
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")
 
@@ -410,21 +410,21 @@ class ReadResponses:
         self._served = outbox.served
         self._group = group
 
-    def add(self, connection: int, request: int, reading: PendingRead, result: Result) -> None:
+    def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
         """Add the result of a request."""
         encoded = result.SerializeToString()
         if connection > 0:
             self._served.count_query(
                 self._group,
-                reading.query,
-                reading.arrived_at,
-                reading.allowed_at,
+                read.query,
+                read.arrived_at,
+                read.allowed_at,
                 refused=encoded.startswith(ERROR),
             )
         self.count += 1
         self.budget.reply_bytes -= len(encoded)
-        answered = self.of.get(connection)
-        if answered is None:
-            answered = self.of[connection] = ([], [])
-        answered[0].append(request)
-        answered[1].append(encoded)
+        collected = self.of.get(connection)
+        if collected is None:
+            collected = self.of[connection] = ([], [])
+        collected[0].append(request)
+        collected[1].append(encoded)

@@ -1,8 +1,8 @@
 """One replica of one group: it connects a consensus core, a state machine and pending requests.
 
-A replica runs only inside a turn of its ReplicaManager. In a turn, it first receives messages,
-ticks and write confirmations. It then proposes the admitted commands as a batch, drains its core
-into the turn's :class:`Outbox`, applies the committed and durable entries, and replies to clients.
+For each batch of events, the ReplicaManager first passes the replica its messages, ticks and write
+confirmations. The replica then proposes the admitted commands, moves the output of its consensus
+core into the :class:`Outbox`, applies the committed and durable entries, and replies to clients.
 Pending requests and rejections are handled in ``requests.py``.
 """
 
@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
-from kvorum_server.consensus.ready import ProposeRefusal, Ready
+from kvorum_server.consensus.ready import ProposeRejection, Ready
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox, SendAfterSync
 from kvorum_server.replica.requests import Requests
@@ -61,7 +61,10 @@ next tick, to be applied together with later entries.
 """
 
 BACKLOG_TURNS_MAX = 3
-"""Consecutive turns that may postpone applying: one to append, one to acknowledge, one between."""
+"""Consecutive batches of events for which applying committed entries may be postponed.
+
+That allows one batch to append, one to acknowledge, and one in between.
+"""
 
 
 class Replica(ReplicaBase):
@@ -94,7 +97,7 @@ class Replica(ReplicaBase):
         )
         self.transfers = new_transfers(self)
         self.requests = Requests(self, config)
-        self.comparison = StateCheck(self, self.requests, config, lose_state=self.lose_state)
+        self.state_check = StateCheck(self, self.requests, config, lose_state=self.lose_state)
         self.applied_configuration_index = applied_configuration[0]
         self.was_removed = False
         """Whether a peer reported that this replica is no longer a member."""
@@ -117,7 +120,7 @@ class Replica(ReplicaBase):
     # --- Time ---
 
     def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
-        """Handle a tick. Return whether this replica has more work in this turn."""
+        """Handle a tick. Return whether this replica has work to process afterwards."""
         self.disk_full = self.consensus.disk_full = disk_full
         if self.is_leader:
             self.at(now)  # heartbeats must carry the current log time
@@ -128,8 +131,8 @@ class Replica(ReplicaBase):
             for command in self.machine.maintenance(self.log_time):
                 self.requests.submit_own(command)
         self.requests.tick()
-        self.requests.readers.retry_blocked()
-        self.comparison.tick(peers, outbox)
+        self.requests.reads.retry_blocked()
+        self.state_check.tick(peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
         return is_due or not is_idle or self.transfers.in_progress
 
@@ -157,9 +160,9 @@ class Replica(ReplicaBase):
             case SnapshotWanted():
                 self.transfers.begin_rebuild(source, message)
             case StateHash():
-                self.comparison.receive(source, message, outbox)
+                self.state_check.receive(source, message, outbox)
             case StateDamage():
-                if self.comparison.is_damaged(source, message):
+                if self.state_check.is_damaged(source, message):
                     self.lose_state(outbox)
             case ReplicaRemoved():
                 if message.replica == self.replica:
@@ -170,7 +173,7 @@ class Replica(ReplicaBase):
                 self.step_consensus(source, message, outbox)
 
     def absorbs(self, peer: NodeId, envelope: Envelope) -> bool:
-        """Handle a member's response to this leader without an outbox.
+        """On the leader: handle an append or heartbeat response, which needs no Outbox.
 
         Return False if the message must go through ``step`` instead.
         """
@@ -184,7 +187,7 @@ class Replica(ReplicaBase):
 
     # --- Membership ---
 
-    def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRefusal:
+    def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
         """Append a configuration entry, if this replica is the leader and a change is allowed."""
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
@@ -201,7 +204,7 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Send queued messages if they are the only output. Return whether the turn's work is done.
+        """Send queued messages if they are the only output. Return whether no other work remains.
 
         This is a fast path, because most incoming messages only update timestamps.
         """
@@ -228,7 +231,7 @@ class Replica(ReplicaBase):
                 outbox.transitions.append(self.transition("role", details))
         if self._was_leader and not self.is_leader:
             self.requests.lose_leadership(outbox)
-            self.comparison.lose_leadership()
+            self.state_check.lose_leadership()
             self.transfers.stop_sending()
         self._was_leader = self.is_leader
         if ready.entries or ready.hard_state is not None or ready.messages_after_append:
@@ -246,9 +249,9 @@ class Replica(ReplicaBase):
                 self.log_moments.committed(ready.committed[-1].index, outbox.moment)
         for read in ready.reads:
             if read.index is None:
-                self.requests.refuse_reads(read.token, outbox)
+                self.requests.reject_reads(read.token, outbox)
             else:
-                self.requests.readers.allow(read.token, read.index)
+                self.requests.reads.allow(read.token, read.index)
         for target in ready.snapshot_targets:
             self.transfers.begin(target)
 
@@ -282,10 +285,10 @@ class Replica(ReplicaBase):
                 self.log_moments.durable(index, moment)
 
     def apply(self, outbox: Outbox) -> None:
-        """Apply committed entries within the turn's budget, and reply to their clients."""
+        """Apply committed entries within the work budget, and reply to their clients."""
         self._turns_waited = 0
         budget = outbox.budget
-        while self._committed and budget.commands > 0 and not self.comparison.needs_view:
+        while self._committed and budget.commands > 0 and not self.state_check.pauses_applying:
             effort = self.machine.effort
             commands = self._apply_entry(self._committed.popleft(), outbox)
             budget.commands -= max(1, commands + self.machine.effort - effort)
@@ -300,7 +303,7 @@ class Replica(ReplicaBase):
             results = self.machine.apply(self._unless_skipped(entry, outbox))
         else:
             results = self.machine.apply(entry, batch.submissions)
-            self.requests.answer_batch(batch, results, outbox)
+            self.requests.reply_to_batch(batch, results, outbox)
             self.commit_delay_ms = self.log_time - entry.stamp
         if entry.kind is EntryKind.CONFIGURATION:
             self.applied_configuration = Configuration.decode(entry.payload)
@@ -309,7 +312,7 @@ class Replica(ReplicaBase):
         if entry.index in self._skipped:
             self.transfers.forget_tail()  # a follower unaware of the skip would apply the entry
         self.transfers.keep(entry)
-        self.comparison.applied(entry, hash_due=self.machine.hash_due)
+        self.state_check.applied(entry, hash_due=self.machine.hash_due)
         self.consensus.applied(entry.index)
         return len(results)
 
@@ -331,9 +334,9 @@ class Replica(ReplicaBase):
 
     @property
     def has_work(self) -> bool:
-        """Whether queries or snapshots need another turn, even without new events."""
+        """Whether requests or snapshot transfers have work left, even without new events."""
         requests = self.requests
-        return requests.readers.has_work or requests.has_new or self.transfers.has_work
+        return requests.reads.has_work or requests.has_new or self.transfers.has_work
 
     @property
     def has_backlog(self) -> bool:
@@ -351,18 +354,18 @@ class Replica(ReplicaBase):
             or self.group == CATALOG_GROUP
             or self.is_leader
             or self.consensus.watched
-            or self.requests.readers.waiting > 0
+            or self.requests.reads.waiting > 0
             or self.consensus.log_bytes > self._config.log_bytes_max  # to be compacted
         )
 
     def wait_with_backlog(self) -> bool:
-        """Postpone applying by one turn. Return False if it was postponed too often."""
+        """Postpone applying committed entries. Return False after too many postponements."""
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
 
     # --- Checkpoints and snapshots ---
 
-    def cut(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
+    def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """Compact the log after the checkpoint at `checkpoint_index` has become durable.
 
         Keep a tail for slow followers and the entries that snapshot receivers need, unless the log
@@ -397,9 +400,9 @@ class Replica(ReplicaBase):
         if self.consensus.rebuilding:
             return
         self.consensus.lose_state()
-        self.comparison.reset()
+        self.state_check.reset()
         self._committed.clear()
-        self.requests.refuse_all_reads(outbox)
+        self.requests.reject_all_reads(outbox)
         outbox.records.append(StateLost(self.group, self.replica))
         outbox.transitions.append(self.transition("state lost", {"applied": self.applied[0]}))
 
@@ -408,10 +411,10 @@ class Replica(ReplicaBase):
     ) -> None:
         """Switch to the rows of a snapshot that the consensus core has accepted.
 
-        The rows are in a new, flushed space. One write-ahead log record makes the switch, and the
-        old space is deleted once that record is durable.
+        The rows are durable under the new key prefix `space`. One write-ahead log record makes the
+        switch, and the old rows are deleted once that record is durable.
         """
-        self.comparison.reset()
+        self.state_check.reset()
         self.space = space
         self.machine = machine
         self.applied = (meta.index, meta.term)
@@ -428,7 +431,7 @@ class Replica(ReplicaBase):
         """Shut down a removed replica: reject its pending requests and cancel its other work."""
         self.consensus.step_down()
         self.requests.close(outbox)
-        self.comparison.reset()
+        self.state_check.reset()
         self.transfers.stop_sending()
         self.transfers.abandon()
 

@@ -1,9 +1,9 @@
 """The client requests of one replica: admission, pending entries and rejections.
 
-The commands of a turn become one log entry (see ``batching.py``). The leader records which clients
-have commands in each entry, and replies to them when it is applied. Queries wait in
-``reads.ReadQueue`` for their read round or, if they may be stale, for the end of the turn. Every
-request gets exactly one reply, unless the node fails.
+Commands that arrive together become one log entry (see ``batching.py``). The leader records which
+clients have commands in each entry, and replies to them when it is applied. Queries wait in
+``reads.ReadQueue`` for their read round or, if they may be stale, until the current batch of events
+is applied. Every request gets exactly one reply, unless the node fails.
 """
 
 from collections import Counter
@@ -25,7 +25,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
-from kvorum_server.consensus.ready import ProposeRefusal
+from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Proposed, Queried
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
@@ -46,7 +46,7 @@ REBUILDING = error_result(
     TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
 )
 
-NOBODY = 0
+THIS_NODE = 0
 """The connection id of the node's own commands. Client connections start at 1."""
 
 NODES = -1
@@ -66,7 +66,7 @@ class Requests:
 
     def __init__(self, replica: ReplicaBase, config: Config) -> None:
         self._replica = replica
-        self.readers = ReadQueue(replica, config, on_blocked=self.flush_postponed)
+        self.reads = ReadQueue(replica, config, on_blocked=self.flush_postponed)
         self.stopping = False
         self._config = config
         self._urgent = Batcher(config, self._lease_keys)
@@ -76,15 +76,18 @@ class Requests:
         self._own: Counter[int] = Counter()
         """The number of the node's own commands in flight, by kind (see ``_own_command``)."""
         self._own_new: list[Admitted] = []
-        self.conclusions: dict[bytes, Admitted] = {}
-        """The node's own commands that wait for a log entry, by name: the results of deferred
-        requests, and maintenance commands that found the log full.
+        self.follow_ups: dict[bytes, Admitted] = {}
+        """The node's own commands that wait to be appended, by name.
+
+        They follow from other groups' responses, or are maintenance commands that found the log
+        full.
         """
-        self._conclusions_are_due = False
+        self._follow_ups_are_due = False
         self._log_was_full = False
         self._postponed: list[tuple[int, Admitted]] = []
-        """Finish commands that nothing is waiting for. They share the next entry, or get their own
-        at the next tick.
+        """Commands that finish a transaction and are not urgent.
+
+        They share the next log entry, or get their own at the next tick.
         """
 
     def _lease_keys(self, lease: int) -> int:
@@ -105,20 +108,20 @@ class Requests:
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Reject a client's commands, or queue them for this turn's entries at feature `level`.
+        """Reject a client's commands, or queue them for the next log entry at feature `level`.
 
         `authorizer` checks the client's permissions. If it is an Error, all commands get it.
         """
         replica = self._replica
         connection, ids = proposed.connection, proposed.ids
-        of_node = connection == NODES
+        from_node = connection == NODES
         # Requests from nodes are exempt from the limit: they release locks, which reduces the load.
-        waiting = 0 if proposed.urgent or of_node else self._pending_commands + len(ids)
-        refusal = self._refuse_request(waiting)
-        if refusal is None and isinstance(authorizer, Error):
-            refusal = Result(error=authorizer).SerializeToString()
-        if refusal is not None:
-            replica.answer(connection, list(ids), [refusal] * len(ids), outbox)
+        waiting = 0 if proposed.urgent or from_node else self._pending_commands + len(ids)
+        rejection = self._check_request(waiting)
+        if rejection is None and isinstance(authorizer, Error):
+            rejection = Result(error=authorizer).SerializeToString()
+        if rejection is not None:
+            replica.reply(connection, list(ids), [rejection] * len(ids), outbox)
             return
         assert not isinstance(authorizer, Error), "an Error was handled above"
         admitted = admit(
@@ -128,39 +131,37 @@ class Requests:
             replica.disk_full_reason(),
             level=level,
             log_time=replica.log_time,
-            of_node=of_node,
+            from_node=from_node,
             authorizer=authorizer,
         )
         if proposed.urgent:
             admitted = only_renewals(admitted)
-        if admitted.refused_ids:
-            replica.answer(connection, admitted.refused_ids, admitted.refusals, outbox)
+        if admitted.rejected_ids:
+            replica.reply(connection, admitted.rejected_ids, admitted.rejections, outbox)
         self._pending_commands += len(admitted.submissions)
-        if of_node and _only_finishes(admitted):
+        if from_node and _only_finishes(admitted):
             self._postponed.append((connection, admitted))
-            if replica.consensus.watched or self.readers.has_blocked:
+            if replica.consensus.watched or self.reads.has_blocked:
                 self.flush_postponed()
             return
         self.flush_postponed()
         (self._urgent if proposed.urgent else self._batcher).add(connection, admitted)
 
-    def ask(
+    def submit_queries(
         self,
-        asked: Queried,
+        queried: Queried,
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Queue a client's queries for a read round or, if they need none, for the end of
-        the turn.
-        """
+        """Reject or queue a client's queries. Linearizable ones wait for a read-index round."""
         replica = self._replica
-        connection = asked.connection
-        for request, query in zip(asked.ids, asked.queries, strict=True):
+        connection = queried.connection
+        for request, query in zip(queried.ids, queried.queries, strict=True):
             if authorizer is not None:
                 denied = authorizer if isinstance(authorizer, Error) else authorizer.query(query)
                 if denied is not None:
-                    answer = Result(error=denied).SerializeToString()
-                    replica.answer(connection, [request], [answer], outbox)
+                    result = Result(error=denied).SerializeToString()
+                    replica.reply(connection, [request], [result], outbox)
                     continue
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
@@ -170,20 +171,20 @@ class Requests:
                 # read round proves that it is up to date.
                 stale = False
             if stale:
-                refusal = self._refuse_stale(query.staleness_ms_max)
+                rejection = self._check_stale_read(query.staleness_ms_max)
             else:
-                refusal = self._refuse_request(self.readers.waiting + 1)
-            if refusal is not None:
-                replica.answer(connection, [request], [refusal], outbox)
+                rejection = self._check_request(self.reads.waiting + 1)
+            if rejection is not None:
+                replica.reply(connection, [request], [rejection], outbox)
             elif stale or query.consistency == Query.OPTIMISTIC:
-                self.readers.add_stale(connection, request, query, outbox.arrived_at)
+                self.reads.add_stale(connection, request, query, outbox.arrived_at)
             elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
-                self.readers.add(connection, request, query, outbox.arrived_at)
+                self.reads.add(connection, request, query, outbox.arrived_at)
             else:
                 unknown = error_result(
                     INVALID_REQUEST, "unknown consistency; use LINEARIZABLE, STALE or OPTIMISTIC"
                 )
-                replica.answer(connection, [request], [unknown], outbox)
+                replica.reply(connection, [request], [unknown], outbox)
 
     def submit_own(self, submission: Submission) -> None:
         """Queue a maintenance command, unless one of the same kind is in flight.
@@ -197,22 +198,24 @@ class Requests:
             self._pending_commands += 1
             self._own_new.append(admitted)
 
-    def conclude(
+    def queue_follow_up(
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """Queue the result of a deferred request for this turn if urgent, else for the next tick.
+        """Queue a command that follows from the ``DeferredRequest`` named `deferred`.
+
+        It is proposed immediately if `is_urgent`, and otherwise at the next tick.
 
         At most ``in_flight_max`` commands of each kind are queued or in flight. A queued command
         waits for log capacity: dropping it would repeat the request and fill other groups' logs.
         """
         admitted = _own_command(submission)
-        if deferred not in self.conclusions and self._own[admitted.ids[0]] < in_flight_max:
+        if deferred not in self.follow_ups and self._own[admitted.ids[0]] < in_flight_max:
             self._own.update(admitted.ids)
-            self.conclusions[deferred] = admitted
-            self._conclusions_are_due |= is_urgent
+            self.follow_ups[deferred] = admitted
+            self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Queue the postponed Finish commands now, ahead of commands that may need their locks."""
+        """Queue the postponed commands that finish transactions, to release their locks first."""
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
         self._postponed.clear()
@@ -220,14 +223,14 @@ class Requests:
     @property
     def needs_ticks(self) -> bool:
         """Whether any work is waiting for the next tick."""
-        return bool(self.conclusions or self._postponed or self.readers.has_blocked)
+        return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Release the commands that were waiting to share an entry."""
-        self._conclusions_are_due = bool(self.conclusions)
+        """Queue the commands that were postponed in order to share a log entry with others."""
+        self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
 
-    def _answer(
+    def _reply(
         self,
         connection: int,
         ids: list[int],
@@ -235,13 +238,13 @@ class Requests:
         outbox: Outbox,
     ) -> None:
         """Reply to a client, or mark the node's own commands as complete."""
-        if connection == NOBODY:
+        if connection == THIS_NODE:
             self._own.subtract(ids)
             assert min(self._own.values()) >= 0, "a command was completed twice"
         else:
-            self._replica.answer(connection, ids, results, outbox)
+            self._replica.reply(connection, ids, results, outbox)
 
-    def _refuse_request(self, waiting: int) -> bytes | None:
+    def _check_request(self, waiting: int) -> bytes | None:
         if self.stopping:
             return error_result(UNAVAILABLE, "the node is stopping; try another node")
         if not self._replica.is_leader:
@@ -252,11 +255,11 @@ class Requests:
         limit = self._config.pending_commands_max
         return busy_result(retry_after_ms(waiting / limit)) if waiting > limit else None
 
-    def _refuse_stale(self, staleness_ms_max: int) -> bytes | None:
+    def _check_stale_read(self, staleness_ms_max: int) -> bytes | None:
         if self._replica.consensus.rebuilding:
             return REBUILDING
         if staleness_ms_max == 0 or self._replica.is_fresh(staleness_ms_max):
-            return self._reject_if_overloaded(self.readers.waiting + 1)
+            return self._reject_if_overloaded(self.reads.waiting + 1)
         return error_result(
             TOO_STALE,
             f"this replica may be over {staleness_ms_max} ms behind its leader; try another node",
@@ -264,84 +267,84 @@ class Requests:
 
     def forget(self, connection: int) -> None:
         """Drop the queries of a disconnected client."""
-        self.readers.forget(connection)
+        self.reads.forget(connection)
 
     @property
     def has_new(self) -> bool:
-        """Whether this turn has commands to propose or queries that need a read round."""
+        """Whether there are commands to propose or queries that need a read-index round."""
         return bool(
             self._own_new
-            or self._conclusions_are_due
+            or self._follow_ups_are_due
             or self._batcher.batches
             or self._urgent.batches
-            or self.readers.has_new
+            or self.reads.has_new
         )
 
     # --- Proposing ---
 
     def propose(self, level: int, outbox: Outbox) -> None:
-        """Append this turn's admitted commands and start a read round for its queries.
+        """Append the admitted commands to the log, and start a read-index round for new queries.
 
-        The node's own maintenance commands go last, so that a lease survives if it is renewed in
-        the turn in which it is due. Results of deferred requests go before ordinary client
-        commands, and wait while the log is full.
+        The node's own maintenance commands go last, so that a lease survives if it is renewed just
+        as it is due to expire. Follow-up commands (see ``queue_follow_up``) go before ordinary
+        client commands, and wait while the log is full.
         """
         for admitted in self._own_new:
-            self._batcher.add(NOBODY, admitted)
+            self._batcher.add(THIS_NODE, admitted)
         self._own_new.clear()
         for batch in self._urgent.take():
             self._propose_batch(level, batch, outbox)
-        if self._conclusions_are_due or self._log_was_full:
-            self._conclusions_are_due = False
-            self._propose_conclusions(level)
+        if self._follow_ups_are_due or self._log_was_full:
+            self._follow_ups_are_due = False
+            self._propose_follow_ups(level)
         for batch in self._batcher.take():
             self._propose_batch(level, batch, outbox)
-        if self.readers.has_new:
-            token = self.readers.seal()
+        if self.reads.has_new:
+            token = self.reads.seal()
             if not self._replica.consensus.read(token):
-                self.refuse_reads(token, outbox)
+                self.reject_reads(token, outbox)
 
     def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
         batch.arrived_at, batch.taken_at = outbox.arrived_at, outbox.moment
-        refusal = self._append(level, batch)
-        if refusal is not None:
-            self._refuse_batch(batch, refusal, outbox)
+        rejection = self._append(level, batch)
+        if rejection is not None:
+            self._reject_batch(batch, rejection, outbox)
 
-    def _append(self, level: int, batch: Batch) -> ProposeRefusal | None:
+    def _append(self, level: int, batch: Batch) -> ProposeRejection | None:
         outcome = self._replica.append(EntryKind.COMMANDS, level, batch.payload())
         if not isinstance(outcome, Entry):
             return outcome
         self._pending[outcome.index] = Pending(outcome.term, batch)
         return None
 
-    def _propose_conclusions(self, level: int) -> None:
-        """Append as many results of deferred requests as the log accepts. The rest stay queued."""
+    def _propose_follow_ups(self, level: int) -> None:
+        """Append as many queued follow-up commands as the log accepts. The rest stay queued."""
         self._log_was_full = False
-        for admitted in self.conclusions.values():
-            self._urgent.add(NOBODY, admitted)
+        for admitted in self.follow_ups.values():
+            self._urgent.add(THIS_NODE, admitted)
         for batch in self._urgent.take():
             if self._append(level, batch) is not None:
                 # Try again before every client batch, or clients would take all freed capacity.
                 self._log_was_full = True
                 return
             self._pending_commands += len(batch.submissions)
-            for name in list(islice(self.conclusions, len(batch.submissions))):
-                del self.conclusions[name]
+            for name in list(islice(self.follow_ups, len(batch.submissions))):
+                del self.follow_ups[name]
 
-    def _refuse_batch(self, batch: Batch, refusal: ProposeRefusal, outbox: Outbox) -> None:
+    def _reject_batch(self, batch: Batch, rejection: ProposeRejection, outbox: Outbox) -> None:
         self._pending_commands -= len(batch.submissions)
-        if refusal is ProposeRefusal.NOT_LEADER:
+        if rejection is ProposeRejection.NOT_LEADER:
             result = _not_leader(self._replica)
         else:
             backlog = self._pending_commands / self._config.pending_commands_max
             result = busy_result(retry_after_ms(backlog))
         position = 0
-        for connection, ids in batch.takers:
-            if connection == NOBODY and refusal is ProposeRefusal.LOG_FULL:
-                self.conclusions[b"upkeep %d" % ids[0]] = _own_command(batch.submissions[position])
+        for connection, ids in batch.clients:
+            if connection == THIS_NODE and rejection is ProposeRejection.LOG_FULL:
+                self.follow_ups[b"upkeep %d" % ids[0]] = _own_command(batch.submissions[position])
                 self._log_was_full = True
             else:
-                self._answer(connection, ids, [result] * len(ids), outbox)
+                self._reply(connection, ids, [result] * len(ids), outbox)
             position += len(ids)
 
     # --- Replying ---
@@ -355,7 +358,7 @@ class Requests:
         self._pending_commands -= len(pending.batch.submissions)
         return pending.batch
 
-    def answer_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
+    def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
         """Send each client of `batch` its results."""
         replica = self._replica
         position = 0
@@ -364,18 +367,18 @@ class Requests:
             batch.taken_at,
             *replica.log_moments.of(replica.applied[0] + 1),
         )
-        for connection, ids in batch.takers:
+        for connection, ids in batch.clients:
             end = position + len(ids)
-            answers = results[position:end]
-            if connection > NOBODY:
+            own_results = results[position:end]
+            if connection > THIS_NODE:
                 operations = batch.operations[position:end]
                 submissions = batch.submissions[position:end]
                 outbox.served.count_commands(
-                    replica.group, operations, submissions, answers, moments
+                    replica.group, operations, submissions, own_results, moments
                 )
                 if outbox.auditor.is_on:
-                    outbox.auditor.answered(connection, replica.group, submissions, answers)
-            self._answer(connection, ids, answers, outbox)
+                    outbox.auditor.answered(connection, replica.group, submissions, own_results)
+            self._reply(connection, ids, own_results, outbox)
             position = end
         assert position == len(results), "each command must have one result"
 
@@ -392,35 +395,35 @@ class Requests:
         )
         for pending in self._pending.values():
             results = [result] * len(pending.batch.submissions)
-            self.answer_batch(pending.batch, results, outbox)
+            self.reply_to_batch(pending.batch, results, outbox)
         for connection, admitted in self._postponed:
             results = [_not_leader(replica)] * len(admitted.ids)
-            replica.answer(connection, admitted.ids, results, outbox)
+            replica.reply(connection, admitted.ids, results, outbox)
         self._postponed.clear()
         self._pending.clear()
         self._pending_commands = 0
-        for admitted in self.conclusions.values():
+        for admitted in self.follow_ups.values():
             self._own.subtract(admitted.ids)
-        self.conclusions.clear()
+        self.follow_ups.clear()
         replica.log_moments.forget()
 
     def close(self, outbox: Outbox) -> None:
         """Fail all pending commands and queries, because the replica was removed."""
         self.lose_leadership(outbox)
         result = error_result(WRONG_GROUP, "this node no longer has a replica of the group")
-        for connection, request in self.readers.close():
-            self._replica.answer(connection, [request], [result], outbox)
+        for connection, request in self.reads.close():
+            self._replica.reply(connection, [request], [result], outbox)
 
-    def refuse_all_reads(self, outbox: Outbox) -> None:
+    def reject_all_reads(self, outbox: Outbox) -> None:
         """Reject all pending queries, because the state is lost."""
-        for connection, request in self.readers.close():
-            self._replica.answer(connection, [request], [REBUILDING], outbox)
+        for connection, request in self.reads.close():
+            self._replica.reply(connection, [request], [REBUILDING], outbox)
 
-    def refuse_reads(self, token: int, outbox: Outbox) -> None:
+    def reject_reads(self, token: int, outbox: Outbox) -> None:
         """Reject the queries of `token`, whose read round cannot be confirmed."""
         result = _not_leader(self._replica)
-        for connection, request in self.readers.refuse(token):
-            self._replica.answer(connection, [request], [result], outbox)
+        for connection, request in self.reads.reject(token):
+            self._replica.reply(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
         """Raise AssertionError if the count is negative or a non-leader has pending entries."""
@@ -433,8 +436,9 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap a command of the node itself. Its request id is its kind: the field number of the
-    command in ``Submission``.
+    """Wrap a command of the node itself for batching.
+
+    Its request id is its kind: the field number of the command in ``Submission``.
     """
     kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
     encoded = CommandBatch(submissions=[submission]).SerializeToString()

@@ -1,6 +1,6 @@
 """Streaming of snapshots, in chunks, to a replica that has fallen behind.
 
-A snapshot consists of the rows of a replica's space at one applied index. Its chunks use the same
+A snapshot consists of all rows of a replica's state at one applied index. Its chunks use the same
 peer stream as all other messages, so the simulator can delay, drop, duplicate and interrupt them.
 Installation is a single write-ahead log record (see ``multigroup/replica_registry.py``).
 """
@@ -42,7 +42,7 @@ class SnapshotSender:
 
     A chunk holds at most ``snapshot_chunk_bytes``; a larger row gets its own chunk. Only
     unacknowledged chunks are kept in memory, at most ``snapshot_window`` of them. The only cost of
-    the view is that the engine cannot free old rows while it is open.
+    the engine snapshot is that the engine cannot free old rows while it is open.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class SnapshotSender:
         return self._rows is None and not self._unacknowledged
 
     @property
-    def chunks_under_way(self) -> int:
+    def chunks_in_flight(self) -> int:
         """The number of unacknowledged chunks."""
         return len(self._unacknowledged)
 
@@ -142,7 +142,7 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """The receiving end of a transfer. It accepts chunks in order for ``space``.
+    """The receiving end of a transfer. It accepts chunks in order, for the key prefix ``space``.
 
     Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
     sender resumes from that chunk.

@@ -37,7 +37,7 @@ WANT_TICKS = 8
 
 @dataclass(slots=True)
 class CatchUp:
-    """A follower that has installed its snapshot and is catching up from the on-disk tail.
+    """A follower that has installed its snapshot and receives later entries from a ``LogTail``.
 
     It gets one request at a time until it reaches the in-memory log or times out.
     """
@@ -80,7 +80,7 @@ class SnapshotTransfers:
         self._catching_up: dict[ReplicaId, CatchUp] = {}
         self._tail: LogTail | None = None
         self.rebuilding: set[ReplicaId] = set()
-        """Targets that need a snapshot because they lost their state, not because of their log."""
+        """Followers that need a snapshot because they lost their state, but not their log."""
         self._want_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
@@ -92,15 +92,15 @@ class SnapshotTransfers:
     # --- Sending ---
 
     def begin(self, target: ReplicaId) -> None:
-        """Schedule a snapshot, or the on-disk tail, for a follower that needs compacted entries.
+        """Schedule a snapshot, or entries from the ``LogTail``, for a follower behind the log.
 
-        The follower may have installed a snapshot in this same turn and already need a newer one.
+        The follower may have installed a snapshot a moment ago and already need a newer one.
         """
         self._end_arrived()
         if target in self._senders:
             return
         matched = self._replica.consensus.status().matched.get(target, 0)
-        if self._tail is not None and self._tail.reaches_on_from(matched):
+        if self._tail is not None and self._tail.has_entry_after(matched):
             self._catching_up.setdefault(target, CatchUp(matched)).move_to(matched)
         else:
             self._wanted.add(target)
@@ -135,8 +135,9 @@ class SnapshotTransfers:
     def produce(self, outbox: Outbox) -> None:
         """Start the scheduled transfers and send a bounded number of chunks.
 
-        Call this after the turn's rows are written, so that a view contains exactly the applied
-        state. Each follower has at most one transfer, which holds one view until it ends.
+        Call this after the applied rows are written to the engine, so that an engine snapshot
+        contains exactly the applied state. Each follower has at most one transfer, which keeps one
+        engine snapshot open until it ends.
         """
         replica = self._replica
         assert len(self._overlay) == 0
@@ -165,7 +166,7 @@ class SnapshotTransfers:
                 replica.send(target, chunk, outbox)
 
     def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
-        """Send an append request built from the on-disk tail instead of the log."""
+        """Send an AppendRequest with entries from the on-disk ``LogTail`` instead of the log."""
         assert self._tail is not None, "catching up requires the tail"
         term, entries = self._tail.after(matched, self._config.append_bytes_max)
         consensus = self._replica.consensus
@@ -174,7 +175,7 @@ class SnapshotTransfers:
         self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """Store an applied entry in the tail, if there is one."""
+        """Store an applied entry in the on-disk ``LogTail``, if a snapshot transfer needs one."""
         if self._tail is not None:
             self._tail.add(entry)
 
@@ -188,7 +189,7 @@ class SnapshotTransfers:
         return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
 
     def forget_tail(self) -> None:
-        """Discard the on-disk tail."""
+        """Discard the log entries that were kept on disk for snapshot receivers."""
         if self._tail is not None:
             self._abandoned_spaces.append(self._tail.space)
             self._tail = None
@@ -216,13 +217,13 @@ class SnapshotTransfers:
         return bool(self._senders)
 
     @property
-    def chunks_under_way(self) -> int:
+    def chunks_in_flight(self) -> int:
         """The largest number of unacknowledged chunks in any transfer."""
-        return max((sender.chunks_under_way for sender in self._senders.values()), default=0)
+        return max((sender.chunks_in_flight for sender in self._senders.values()), default=0)
 
     @property
     def has_work(self) -> bool:
-        """Whether the next turn could send chunks."""
+        """Whether more snapshot chunks can be sent now."""
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
     def acknowledged(self, source: ReplicaId, message: SnapshotResponse) -> None:
@@ -272,11 +273,11 @@ class SnapshotTransfers:
 
         A node with a full disk ignores the chunk; the sender resends it and eventually times out.
 
-        The first chunk allocates a new space, and rows are written to it through the turn's
-        overlay. After the last chunk, the ReplicaManager flushes the engine and only then asks the
-        consensus core to install the snapshot. The log change and the ``SnapshotInstalled`` record
-        are in the same write. A transfer is dropped with its rows if the commit index passes it,
-        the leader changes or it times out.
+        The first chunk allocates a new space (key prefix), and the rows are written there. After
+        the last chunk, the ReplicaManager flushes the engine and only then asks the consensus core
+        to install the snapshot. The log change and the ``SnapshotInstalled`` record are in the same
+        write. A transfer is dropped with its rows if the commit index passes it, the leader changes
+        or it times out.
         """
         replica = self._replica
         if replica.disk_full:
@@ -333,13 +334,13 @@ class SnapshotTransfers:
         return receiver
 
     def abandon(self) -> None:
-        """Cancel the incoming transfer and mark its space for deletion."""
+        """Cancel the incoming transfer and mark its rows for deletion."""
         if self.receiver is not None:
             self._abandoned_spaces.append(self.receiver.space)
             self.receiver = None
 
     def take_abandoned(self) -> list[int]:
-        """Return and clear the unused spaces that the ReplicaManager should delete."""
+        """Return and clear the unused spaces (key prefixes) whose rows should be deleted."""
         spaces, self._abandoned_spaces = self._abandoned_spaces, []
         return spaces
 
@@ -380,7 +381,7 @@ class SnapshotTransfers:
     def _tick_tail(self) -> None:
         """End the catch-up of followers that reached the in-memory log or stalled.
 
-        The tail is discarded when no follower needs it, or when the disk is full.
+        The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
         """
         replica = self._replica
         for target, catch_up in list(self._catching_up.items()):

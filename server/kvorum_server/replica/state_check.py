@@ -1,4 +1,4 @@
-"""One replica's part in checking that all replicas of a group have the same state.
+"""Periodic check that all replicas of a group have the same state, by comparing hashes.
 
 Nothing here is durable, because the next round detects whatever this one misses. A new leader
 starts without results but can finish its predecessor's round, since followers report to the current
@@ -38,7 +38,7 @@ WAIT_TICKS_MIN = 40
 """The leader waits this long for the other hashes, plus twice the time that its own took."""
 
 SOON = 10
-"""After a mismatch, the interval until the next round is divided by this factor."""
+"""After a mismatch, the interval until the next check is divided by this factor."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,45 +61,47 @@ class StateCheckResult:
         """Return a one-line summary for operators.
 
         >>> StateCheckResult(7, 0, 0xAB, (3,), ()).describe()
-        'entry 7: the state of replica 3 is not that of the quorum (00000000000000ab)'
+        'entry 7: the state of replica 3 differs from the majority (00000000000000ab)'
         """
         place = f"entry {self.index}: "
-        rest = f", no answer of {_names(self.missing)}" if self.missing else ""
+        rest = f", no response from {_names(self.missing)}" if self.missing else ""
         if self.agreed is None and not self.differing:
-            return f"{place}too few answers{rest}"
+            return f"{place}too few replicas responded{rest}"
         if self.agreed is None:
             return (
                 f"{place}the states of {_names(self.differing)} differ and no quorum agrees{rest}"
             )
         if self.differing:
-            who = _names(self.differing)
-            return f"{place}the state of {who} is not that of the quorum ({self.agreed:016x}){rest}"
+            names = _names(self.differing)
+            return (
+                f"{place}the state of {names} differs from the majority ({self.agreed:016x}){rest}"
+            )
         return f"{place}equal ({self.agreed:016x}){rest}"
 
 
-def judge(
-    configuration: Configuration, index: int, log_time: int, answers: dict[ReplicaId, int]
+def compare_hashes(
+    configuration: Configuration, index: int, log_time: int, hashes: dict[ReplicaId, int]
 ) -> StateCheckResult:
     """Compare the replicas' hashes at `index`.
 
     >>> trio = Configuration.initial((11, 22, 33))
-    >>> judge(trio, 7, 0, {1: 5, 2: 5, 3: 5}).differs
+    >>> compare_hashes(trio, 7, 0, {1: 5, 2: 5, 3: 5}).differs
     False
-    >>> judge(trio, 7, 0, {1: 5, 2: 5, 3: 6}).differing
+    >>> compare_hashes(trio, 7, 0, {1: 5, 2: 5, 3: 6}).differing
     (3,)
-    >>> judge(trio, 7, 0, {1: 5, 2: 6}).agreed is None
+    >>> compare_hashes(trio, 7, 0, {1: 5, 2: 6}).agreed is None
     True
     """
     holders: defaultdict[int, set[ReplicaId]] = defaultdict(set)
-    for replica, state_hash in answers.items():
+    for replica, state_hash in hashes.items():
         holders[state_hash].add(replica)
-    agreed = next((h for h, who in holders.items() if has_majority(configuration, who)), None)
+    agreed = next((h for h, group in holders.items() if has_majority(configuration, group)), None)
     differing: Collection[ReplicaId] = ()
     if agreed is not None:
-        differing = answers.keys() - holders[agreed]
+        differing = hashes.keys() - holders[agreed]
     elif len(holders) > 1:
-        differing = answers.keys()
-    missing = set(configuration.replicas()) - answers.keys()
+        differing = hashes.keys()
+    missing = set(configuration.replicas()) - hashes.keys()
     return StateCheckResult(
         index, log_time, agreed, tuple(sorted(differing)), tuple(sorted(missing))
     )
@@ -117,9 +119,9 @@ class StateCheck:
 
     1. The leader proposes ``hash_state`` on an operator's request, and every
        ``state_hash_interval_ms`` of log time if there were commands since the last round.
-    2. Each replica stops applying for the rest of the turn after that entry. Once the turn's rows
-       are written, it takes a view, which is at the same index on every replica.
-    3. It hashes the view, one slice per tick (see ``state_hash.py``), and sends the hash to the
+    2. Each replica pauses applying after that entry. Once its rows are written, it takes an engine
+       snapshot, which is at the same index on every replica.
+    3. It hashes the snapshot, some rows per tick (see ``state_hash.py``), and sends the hash to the
        leader. It resends every ``RESEND_TICKS`` for a while in case of loss.
     4. The leader compares once it has its own hash and all connected members have responded or
        timed out. The hash of a majority of voters is correct. A replica with a different hash
@@ -138,8 +140,8 @@ class StateCheck:
         self._requests = requests
         self._lose_state = lose_state
         self._config = config
-        self._asked: int | None = None
-        """The index of the entry after which to take a view at the end of this turn."""
+        self._due_index: int | None = None
+        """The index of the applied entry whose state must be hashed, until hashing starts."""
         self._hasher: StateHasher | None = None
         self._own: StateHash | None = None
         self._own_ticks = 0
@@ -147,24 +149,25 @@ class StateCheck:
         self._hash_ticks = 0
         """Ticks spent on computing the hash."""
         self._entry = (0, 0)
-        """Index and stamp of the last applied entry that started a round."""
-        self._answers: dict[ReplicaId, int] = {}
-        """On the leader: the followers' hashes for the latest round that any has reported."""
-        self._answers_index = 0
+        """Index and stamp of the last applied entry that started a consistency check."""
+        self._hashes: dict[ReplicaId, int] = {}
+        """On the leader: the followers' hashes for the latest check that any of them has reported.
+        """
+        self._hashes_index = 0
         self._has_changed = False
         self._wanted = False
         self._proposed_ticks = 0
-        self.verdict: StateCheckResult | None = None
-        """On the leader: the result of the latest completed round."""
+        self.last_result: StateCheckResult | None = None
+        """On the leader: the result of the latest completed consistency check."""
         self.agreed_at = (0, 0)
-        """Index and log time of the latest round in which this leader saw a majority agree."""
+        """Index and log time of the latest check in which a majority had the same hash."""
 
     # --- On every replica ---
 
     def applied(self, entry: Entry, *, hash_due: bool) -> None:
-        """Record an applied entry. `hash_due` means that it starts a round."""
+        """Record an applied entry. `hash_due` means that it starts a consistency check."""
         if hash_due:
-            self._asked = entry.index
+            self._due_index = entry.index
             self._entry = (entry.index, entry.stamp)
             self._has_changed = self._wanted = False
             self._proposed_ticks = 0
@@ -172,20 +175,20 @@ class StateCheck:
             self._has_changed = True
 
     @property
-    def needs_view(self) -> bool:
-        """Whether applying must stop for the rest of this turn."""
-        return self._asked is not None
+    def pauses_applying(self) -> bool:
+        """Whether applying must pause until ``start_hashing`` has taken an engine snapshot."""
+        return self._due_index is not None
 
-    def take_view(self, engine: Engine, space: int) -> None:
-        """Start hashing if due. Call at the end of the turn, after its rows are written."""
-        if self._asked is not None:
+    def start_hashing(self, engine: Engine, space: int) -> None:
+        """Start hashing the state if due. Call after the applied rows are written to the engine."""
+        if self._due_index is not None:
             self._stop_hashing()
-            self._hasher = StateHasher(index=self._asked, view=engine.snapshot(), space=space)
-            self._asked = self._own = None
+            self._hasher = StateHasher(index=self._due_index, view=engine.snapshot(), space=space)
+            self._due_index = self._own = None
             self._hash_ticks = 0
 
     def tick(self, connected: Collection[NodeId], outbox: Outbox) -> None:
-        """Hash one slice, report the result when ready, and propose a round if one is due."""
+        """Hash some rows, report the hash if complete, and propose a check if one is due."""
         if self._hasher is not None:
             self._hash_ticks += 1
             state_hash = self._hasher.advance(self._config.state_hash_slice_rows)
@@ -237,7 +240,7 @@ class StateCheck:
     def reset(self) -> None:
         """Discard the current hash, because the state was replaced or lost."""
         self._stop_hashing()
-        self._asked = self._own = None
+        self._due_index = self._own = None
 
     def _stop_hashing(self) -> None:
         if self._hasher is not None:
@@ -247,36 +250,40 @@ class StateCheck:
     # --- On the leader ---
 
     def lose_leadership(self) -> None:
-        """Discard the leader's state for the round."""
-        self._answers.clear()
-        self._answers_index = 0
+        """Discard the followers' hashes and the last result, after losing leadership."""
+        self._hashes.clear()
+        self._hashes_index = 0
         self._wanted = False
         self._proposed_ticks = 0
-        self.verdict = None
+        self.last_result = None
 
     @property
-    def is_in_doubt(self) -> bool:
+    def lacks_majority(self) -> bool:
         """Whether replicas differ with no majority, so the leader's state may be corrupt.
 
         This raises an alarm, but nothing is repaired automatically. The leader sends no snapshots,
         so that a lagging replica cannot turn a corrupt state into the majority.
         """
-        return self.verdict is not None and self.verdict.differs and self.verdict.agreed is None
+        return (
+            self.last_result is not None
+            and self.last_result.differs
+            and self.last_result.agreed is None
+        )
 
-    def ask(self) -> None:
-        """Request a round now, on behalf of an operator."""
+    def request(self) -> None:
+        """Request a consistency check now, on behalf of an operator."""
         self._wanted = True
 
     def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:
-        """Record another replica's hash. Hashes of older rounds are ignored."""
-        if not self._replica.is_leader or message.index < self._answers_index:
+        """Record another replica's hash. Hashes of earlier checks are ignored."""
+        if not self._replica.is_leader or message.index < self._hashes_index:
             return
-        if message.index > self._answers_index:
-            self._answers_index = message.index
-            self._answers.clear()
-        self._answers[source] = message.hash
+        if message.index > self._hashes_index:
+            self._hashes_index = message.index
+            self._hashes.clear()
+        self._hashes[source] = message.hash
         own = self._own
-        if self.verdict is not None and own is not None and self.verdict.index == own.index:
+        if self.last_result is not None and own is not None and self.last_result.index == own.index:
             # The round is complete, but this hash is late or its sender missed the StateDamage.
             self._compare(own, outbox)
 
@@ -284,37 +291,37 @@ class StateCheck:
         self, own: StateHash, connected: Collection[NodeId], outbox: Outbox
     ) -> None:
         configuration = self._replica.consensus.configuration
-        answered = self._answers_of(own.index)
+        reported = self._hashes_at(own.index)
         waits = any(
             configuration.identity_of(other) in connected
             for other in configuration.replicas()
-            if other != self._replica.replica and other not in answered
+            if other != self._replica.replica and other not in reported
         )
         if not waits or self._own_ticks >= WAIT_TICKS_MIN + 2 * self._hash_ticks:
             self._compare(own, outbox)
 
     def _compare(self, own: StateHash, outbox: Outbox) -> None:
         replica = self._replica
-        before = self.verdict
-        answers = {**self._answers_of(own.index), replica.replica: own.hash}
-        verdict = judge(replica.consensus.configuration, own.index, self._entry[1], answers)
-        self.verdict = verdict
-        if verdict.agreed is not None:
-            self.agreed_at = (verdict.index, verdict.log_time)
-        if verdict.differs and verdict != before:
-            details: dict[str, str | int] = {"finding": verdict.describe()}
+        before = self.last_result
+        hashes = {**self._hashes_at(own.index), replica.replica: own.hash}
+        result = compare_hashes(replica.consensus.configuration, own.index, self._entry[1], hashes)
+        self.last_result = result
+        if result.agreed is not None:
+            self.agreed_at = (result.index, result.log_time)
+        if result.differs and result != before:
+            details: dict[str, str | int] = {"finding": result.describe()}
             outbox.transitions.append(replica.transition("states differ", details))
-        if verdict.agreed is None:
+        if result.agreed is None:
             return
-        damage = StateDamage(replica.consensus.term, own.index, verdict.agreed)
-        for other in verdict.differing:
+        damage = StateDamage(replica.consensus.term, own.index, result.agreed)
+        for other in result.differing:
             if other != replica.replica:
                 replica.send(other, damage, outbox)
-        if replica.replica in verdict.differing:
+        if replica.replica in result.differing:
             self._lose_state(outbox)
 
-    def _answers_of(self, index: int) -> dict[ReplicaId, int]:
-        return self._answers if index == self._answers_index else {}
+    def _hashes_at(self, index: int) -> dict[ReplicaId, int]:
+        return self._hashes if index == self._hashes_index else {}
 
     def _propose_when_due(self) -> None:
         replica = self._replica
@@ -331,17 +338,17 @@ class StateCheck:
 
     @property
     def _is_in_progress(self) -> bool:
-        """Whether a round has started here and has no result yet."""
-        if self._asked is not None or self._hasher is not None:
+        """Whether a consistency check has started on this replica and has no result yet."""
+        if self._due_index is not None or self._hasher is not None:
             return True
-        own, verdict = self._own, self.verdict
-        return own is not None and (verdict is None or verdict.index < own.index)
+        own, result = self._own, self.last_result
+        return own is not None and (result is None or result.index < own.index)
 
     def _is_due(self, log_time: int) -> bool:
         interval_ms = self._config.state_hash_interval_ms
         if not interval_ms:
             return False
-        if self.verdict is not None and self.verdict.differs:
+        if self.last_result is not None and self.last_result.differs:
             return log_time - self._entry[1] >= interval_ms // SOON
         if not self._entry[0]:
             # The first round after startup waits for one interval.

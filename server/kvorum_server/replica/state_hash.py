@@ -37,7 +37,7 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 
 def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
-    """Yield the shared rows of `space`, and None for each row that is read but not shared.
+    """Yield the rows that ``shared_rows`` includes, and None for each row that it skips.
 
     Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """
@@ -76,9 +76,9 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
 
 
 class StateHasher:
-    """Computes the hash of a space incrementally.
+    """Computes the hash of a replica's state incrementally.
 
-    It reads an engine view in slices while the state keeps changing. The total cost is that of a
+    It reads an engine snapshot in steps while the state keeps changing. The total cost is that of a
     scan of all rows.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
@@ -92,7 +92,7 @@ class StateHasher:
     __slots__ = ("_rows", "_sum", "_view", "index")
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
-        """Start hashing `view`, which was taken after the entry at `index`."""
+        """Start hashing `view`, an engine snapshot taken after the entry at `index`."""
         self.index = index
         self._view = view
         self._rows = _rows_and_gaps(view, space)

@@ -1,6 +1,7 @@
 """Timing of client requests by phase. It is used only for metrics, never for decisions.
 
-A *moment* is a time in seconds on the shell's clock. Each turn has a single moment.
+A *moment* is a time in seconds on the node's monotonic clock. All events of one batch share the
+same moment.
 """
 
 from collections import deque
@@ -58,7 +59,7 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Counts a turn's completed requests by group, operation and arrival time."""
+    """Counts completed requests by group, operation and arrival time."""
 
     __slots__ = ("_of",)
 
@@ -87,7 +88,7 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """Count a query that could read the state from `allowed_at`."""
+        """Count a completed query. `allowed_at` is the time at which it became ready to run."""
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))
         served.count += 1

@@ -119,7 +119,7 @@ class CallGuard:
 
     def denial(self, identity: Identity | None, capability: Capability) -> str:
         """Return why a user lacks a capability, without an audit line; empty if it has it."""
-        permissions = self._access.known_rights(identity)
+        permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
         return "" if error is None else error.message
 
@@ -148,7 +148,7 @@ class CallGuard:
         elif isinstance(identity, Error):
             error, identity = identity, None
         else:
-            error = self._access.refuse(identity, required)
+            error = self._access.check_capability(identity, required)
         if error is not None or required in ("members", "backup"):
             self._note(
                 user=caller.names.user if identity is None else identity.name,

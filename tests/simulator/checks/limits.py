@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from kvorum_server.config import KIB, Config
 from kvorum_server.consensus.core import LOG_OVERRUN
-from kvorum_server.multigroup.group_requests import CONCLUSIONS_MAX
+from kvorum_server.multigroup.group_requests import FOLLOW_UPS_MAX
 from kvorum_server.replica.replica import Replica
 from tests.simulator.checks.checkers import require
 
@@ -23,12 +23,12 @@ def queues(replica: Replica, config: Config) -> Iterator[tuple[str, int, int]]:
     """Yield the name, length and limit of each queue of `replica`."""
     requests = replica.requests
     # A node may propose a few internal commands after its clients have reached the limit.
-    pending_max = config.pending_commands_max + CONCLUSIONS_MAX
+    pending_max = config.pending_commands_max + FOLLOW_UPS_MAX
     yield "pending commands", requests.pending_commands, pending_max
-    yield "waiting queries", requests.readers.waiting, config.pending_commands_max
+    yield "waiting queries", requests.reads.waiting, config.pending_commands_max
     yield "sessions", replica.machine.status().sessions, config.sessions_max
     yield "leases", replica.machine.status().leases, config.leases_max
-    yield "snapshot chunks in flight", replica.transfers.chunks_under_way, config.snapshot_window
+    yield "snapshot chunks in flight", replica.transfers.chunks_in_flight, config.snapshot_window
     # The leader limits uncommitted entries separately, because they cannot be compacted. A follower
     # accepts whole messages.
     uncommitted_max = min(config.log_inflight_bytes_max, config.log_bytes_max)

@@ -25,7 +25,7 @@ def busy() -> Machine:
 
 
 def test_too_many_pending_commands_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tests.simulator.checks.limits.CONCLUSIONS_MAX", 1)
+    monkeypatch.setattr("tests.simulator.checks.limits.FOLLOW_UPS_MAX", 1)
     with pytest.raises(Violation, match="n1, group 1: 100 pending commands; the limit is 51"):
         check(busy(), replace(CONFIG, pending_commands_max=50))
 

@@ -65,7 +65,7 @@ class UpkeepCheck:
             self._compaction_due[replica.group] = (status.compacted_revision, replica.log_time)
 
     def _check_comparison(self, replica):
-        round_of = (replica.replica, replica.comparison.agreed_at)
+        round_of = (replica.replica, replica.state_check.agreed_at)
         revision = replica.machine.status().revision
         known, known_revision, changed_at = self._compared.get(replica.group, (None, 0, None))
         if known != round_of:

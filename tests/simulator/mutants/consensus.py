@@ -70,10 +70,10 @@ def compare_logs_by_length(patch: pytest.MonkeyPatch) -> None:
 
 def reuse_old_votes(patch: pytest.MonkeyPatch) -> None:
     """Votes from a failed election are counted again in the next term."""
-    stand, count = ConsensusCore.stand_for_election, Candidate.count
+    stand, count = ConsensusCore.start_election, Candidate.count
     votes: WeakKeyDictionary[ConsensusCore, set[ReplicaId]] = WeakKeyDictionary()
 
-    def stand_for_election(self: ConsensusCore, *, transfer: bool, connection_lost: bool) -> None:
+    def start_election(self: ConsensusCore, *, transfer: bool, connection_lost: bool) -> None:
         stand(self, transfer=transfer, connection_lost=connection_lost)
         assert isinstance(self.state, Candidate)
         for replica in votes.get(self, ()):
@@ -84,7 +84,7 @@ def reuse_old_votes(patch: pytest.MonkeyPatch) -> None:
             votes.setdefault(self.core, set()).add(replica)
         count(self, replica, granted)
 
-    patch.setattr(ConsensusCore, "stand_for_election", stand_for_election)
+    patch.setattr(ConsensusCore, "start_election", start_election)
     patch.setattr(Candidate, "count", count_for_ever)
 
 
@@ -103,8 +103,8 @@ def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
 
 def reject_candidates_without_state(patch: pytest.MonkeyPatch) -> None:
     """A voter without a state rejects candidates with older logs and never helps them catch up."""
-    patch.setattr(Voter, "_can_help", lambda self, source, request: False)
-    patch.setattr(follower, "STAND_BACK_TIMEOUTS", 10**6)
+    patch.setattr(Voter, "_should_pass_on_log", lambda self, source, request: False)
+    patch.setattr(follower, "REBUILDING_WAIT_TIMEOUTS", 10**6)
 
 
 def abandon_leadership_transfer(patch: pytest.MonkeyPatch) -> None:
@@ -144,7 +144,7 @@ def acknowledge_across_a_gap(patch: pytest.MonkeyPatch) -> None:
         else:
             matched = request.previous_index + len(request.entries)
             response = AppendResponse(self.core.term, True, matched_index=matched)
-            self.core.promise(source, response)
+            self.core.send_after_sync(source, response)
 
     patch.setattr(Follower, "_append", append)
 
@@ -176,7 +176,7 @@ def truncate_below_commit(patch: pytest.MonkeyPatch) -> None:
         group.log._truncate(previous)
         group.log.merge(request.entries, previous)
         matched = group.log.last_index
-        group.promise(source, AppendResponse(group.term, True, matched_index=matched))
+        group.send_after_sync(source, AppendResponse(group.term, True, matched_index=matched))
 
     patch.setattr(Follower, "_append", append)
 
@@ -261,7 +261,7 @@ def count_sent_as_acknowledged(patch: pytest.MonkeyPatch) -> None:
 
 def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
     """A heartbeat commits a follower's entries beyond its match index."""
-    send, answer = Leader._send_heartbeat, Follower.answer_heartbeat
+    send, answer = Leader._send_heartbeat, Follower.handle_heartbeat
 
     def send_heartbeat(self: Leader, replica: ReplicaId, progress: Progress) -> None:
         send(self, replica, progress)
@@ -269,12 +269,12 @@ def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
         assert isinstance(heartbeat, HeartbeatRequest)
         self.core.send(target, replace(heartbeat, commit=self.core.commit))
 
-    def answer_heartbeat(self: Follower, source: ReplicaId, request: HeartbeatRequest) -> None:
+    def handle_heartbeat(self: Follower, source: ReplicaId, request: HeartbeatRequest) -> None:
         commit = min(request.commit, self.core.log.last_index)
         answer(self, source, replace(request, commit=commit))
 
     patch.setattr(Leader, "_send_heartbeat", send_heartbeat)
-    patch.setattr(Follower, "answer_heartbeat", answer_heartbeat)
+    patch.setattr(Follower, "handle_heartbeat", handle_heartbeat)
 
 
 def skip_needed_full_follower(patch: pytest.MonkeyPatch) -> None:
@@ -327,10 +327,10 @@ class RecycledRounds(ReadRounds):
         self.answered[replica] = max(self.answered.get(replica, 0), round.counter)
         super().acknowledge(replica, round)
 
-    def refuse_all(self) -> list[ReadReady]:
+    def reject_all(self) -> list[ReadReady]:
         """Reject all pending reads and restart the numbering."""
         self.counter = 0
-        return super().refuse_all()
+        return super().reject_all()
 
 
 def reuse_read_rounds(patch: pytest.MonkeyPatch) -> None:

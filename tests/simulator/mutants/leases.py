@@ -28,23 +28,23 @@ def resume_log_time_from_node_clock(patch: pytest.MonkeyPatch) -> None:
 
 def resume_log_time_from_any_leader(patch: pytest.MonkeyPatch) -> None:
     """A new leader continues from the highest log time that any earlier leader announced."""
-    original = ConsensusCore.hear_log_time
+    original = ConsensusCore.record_log_time
 
-    def hear_log_time(self: ConsensusCore, log_time: int) -> None:
-        original(self, max(log_time, self._heard_log_time[1]))
+    def record_log_time(self: ConsensusCore, log_time: int) -> None:
+        original(self, max(log_time, self._leader_log_time[1]))
 
     def become_leader(self: ConsensusCore) -> None:
-        self._heard_log_time = (self.log.last_term, self._heard_log_time[1])
+        self._leader_log_time = (self.log.last_term, self._leader_log_time[1])
         elect(self)
 
     elect = ConsensusCore.become_leader
-    patch.setattr(ConsensusCore, "hear_log_time", hear_log_time)
+    patch.setattr(ConsensusCore, "record_log_time", record_log_time)
     patch.setattr(ConsensusCore, "become_leader", become_leader)
 
 
 def resume_log_time_from_last_entry(patch: pytest.MonkeyPatch) -> None:
     """A new leader continues log time from the last entry, however old that entry is."""
-    patch.setattr(ConsensusCore, "hear_log_time", lambda self, log_time: None)
+    patch.setattr(ConsensusCore, "record_log_time", lambda self, log_time: None)
 
 
 def expire_renewed_lease(patch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from tests.kit.cluster import UNREACHABLE
 from tests.unit.cli.test_cli_table import ALL, NODE
 
 EQUAL = StateComparison(0, "n1", False, "entry 9: equal (4c1f7f0c93ad0d52)")
-DIFFERENT = StateComparison(1, "n2", True, "entry 7: the state of replica 3 is not that of ...")
+DIFFERENT = StateComparison(1, "n2", True, "entry 7: the state of replica 3 differs from ...")
 
 
 def test_equal_states_print_one_line_per_group(capsys: pytest.CaptureFixture[str]) -> None:
@@ -32,13 +32,13 @@ def test_differing_replicas_exit_with_conflict(
         "group": 1,
         "leader": "n2",
         "differs": True,
-        "finding": "entry 7: the state of replica 3 is not that of ...",
+        "finding": "entry 7: the state of replica 3 differs from ...",
         "has_quorum": True,
     }
 
 
 def test_too_few_responses_exit_undecided() -> None:
-    finding = "entry 7: too few answers, no answer of replicas 2 and 3"
+    finding = "entry 7: too few replicas responded, no response from replicas 2 and 3"
     with pytest.raises(
         Stop, match="too few replicas responded to compare the states of group 1;"
     ) as stop:

@@ -13,7 +13,7 @@ from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.health import LOST_PROBES_MAX
 from kvorum_server.consensus.log import ENTRY_OVERHEAD_BYTES
 from kvorum_server.consensus.raft import Raft
-from kvorum_server.consensus.ready import ProposeRefusal, ReadReady, Ready, Role
+from kvorum_server.consensus.ready import ProposeRejection, ReadReady, Ready, Role
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -262,7 +262,7 @@ def test_uncommitted_bytes_are_limited() -> None:
     raft, _ = a_leader()
     big = b"x" * (300 - ENTRY_OVERHEAD_BYTES)
     assert isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, big), Entry)
-    assert raft.propose(EntryKind.COMMANDS, 0, 1, b"") is ProposeRefusal.LOG_FULL
+    assert raft.propose(EntryKind.COMMANDS, 0, 1, b"") is ProposeRejection.LOG_FULL
     drain(raft)
     raft.step(2, AppendResponse(1, True, matched_index=2))
     assert isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, b""), Entry)
@@ -307,9 +307,9 @@ def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
     """The follower responds to heartbeats only, for example because its log is at the limit."""
     raft, _ = a_leader()
     raft.step(3, HeartbeatResponse(1, disk_full=True))
-    assert raft.quorum_has_room(), "a new leader assumes that replica 2 accepts entries"
+    assert raft.quorum_has_space(), "a new leader assumes that replica 2 accepts entries"
     for _ in range(LOST_PROBES_MAX):
         raft.ready()
-        assert raft.quorum_has_room()
+        assert raft.quorum_has_space()
         raft.step(2, HeartbeatResponse(1))
-    assert not raft.quorum_has_room(), "the quorum needs the replica with the full disk"
+    assert not raft.quorum_has_space(), "the quorum needs the replica with the full disk"

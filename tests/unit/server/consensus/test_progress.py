@@ -4,7 +4,7 @@ from kvorum_server.consensus.progress import Progress, ProgressState
 
 
 def replicating(matched: int = 5) -> Progress:
-    progress = Progress(next_index=matched + 1, heard_at=0)
+    progress = Progress(next_index=matched + 1, responded_at=0)
     progress.sent(matched)
     progress.accepted(matched, 0)
     assert progress.state is ProgressState.REPLICATE
@@ -12,7 +12,7 @@ def replicating(matched: int = 5) -> Progress:
 
 
 def test_one_probe_at_a_time() -> None:
-    progress = Progress(next_index=6, heard_at=0)
+    progress = Progress(next_index=6, responded_at=0)
     assert progress.may_send(8)
     progress.sent(9)
     assert not progress.may_send(8)
@@ -20,7 +20,7 @@ def test_one_probe_at_a_time() -> None:
 
 
 def test_an_accepted_probe_opens_the_pipeline() -> None:
-    progress = Progress(next_index=6, heard_at=0)
+    progress = Progress(next_index=6, responded_at=0)
     progress.sent(9)
     assert progress.accepted(9, 0)
     assert (progress.state, progress.matched, progress.next_index) == (
@@ -58,33 +58,33 @@ def test_matched_index_never_decreases() -> None:
 
 
 def test_rejection_moves_next_index_to_hint() -> None:
-    progress = Progress(next_index=11, heard_at=0)
+    progress = Progress(next_index=11, responded_at=0)
     progress.sent(11)
-    progress.refused(10, agreement=4)
+    progress.rejected(10, agreement=4)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 5)
     assert progress.may_send(8)
 
 
 def test_rejection_lowers_next_index_by_at_least_one() -> None:
-    progress = Progress(next_index=11, heard_at=0)
+    progress = Progress(next_index=11, responded_at=0)
     progress.sent(11)
-    progress.refused(10, agreement=10)
+    progress.rejected(10, agreement=10)
     assert progress.next_index == 10
 
 
 def test_rejection_never_moves_below_matched_index() -> None:
     progress = replicating(5)
     progress.sent(9)
-    progress.refused(9, agreement=2)
+    progress.rejected(9, agreement=2)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 6)
 
 
 def test_stale_rejections_are_ignored() -> None:
     progress = replicating(5)
-    progress.refused(5, agreement=1)
+    progress.rejected(5, agreement=1)
     assert progress.state is ProgressState.REPLICATE
     progress.become_probe(9)
-    progress.refused(20, agreement=1)
+    progress.rejected(20, agreement=1)
     assert progress.next_index == 9, "the probe was sent after entry 8"
 
 
@@ -92,7 +92,7 @@ def test_nothing_is_sent_during_a_snapshot() -> None:
     progress = replicating(5)
     progress.become_snapshot()
     assert not progress.may_send(8)
-    progress.refused(7, agreement=3)
+    progress.rejected(7, agreement=3)
     assert progress.state is ProgressState.SNAPSHOT
 
 

@@ -10,7 +10,7 @@ import pytest
 from kvorum_server.config import Config
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.raft import Raft
-from kvorum_server.consensus.ready import ProposeRefusal, Ready, Role
+from kvorum_server.consensus.ready import ProposeRejection, Ready, Role
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -204,8 +204,8 @@ def test_entries_with_torn_hard_state_set_term_without_vote() -> None:
 
 def test_proposals_and_reads_need_a_leader() -> None:
     raft = replica()
-    assert raft.propose(EntryKind.COMMANDS, 0, 1, b"") is ProposeRefusal.NOT_LEADER
-    assert raft.reconfigure(THREE, 0, 1) is ProposeRefusal.NOT_LEADER
+    assert raft.propose(EntryKind.COMMANDS, 0, 1, b"") is ProposeRejection.NOT_LEADER
+    assert raft.reconfigure(THREE, 0, 1) is ProposeRejection.NOT_LEADER
     assert not raft.read(1)
     assert not raft.transfer(2)
     raft.step_down()

@@ -52,6 +52,6 @@ def test_lost_leadership_rejects_reads_and_reuses_no_round() -> None:
     reads.queue(7)
     first = reads.start(3, 1)
     reads.queue(8)
-    assert reads.refuse_all() == [ReadReady(7, None), ReadReady(8, None)]
+    assert reads.reject_all() == [ReadReady(7, None), ReadReady(8, None)]
     reads.queue(9)
     assert reads.start(3, 1) != first

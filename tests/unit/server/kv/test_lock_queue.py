@@ -29,8 +29,8 @@ class Partition(Harness):
             submission.session, submission.sequence = self.session, self.sequence
         encoded = wire.CommandBatch(submissions=[submission]).SerializeToString()
         admitted = admit(encoded, (1,), self.machine, None, level=self.level, log_time=self.stamp)
-        if admitted.refusals:
-            return wire.Result.FromString(admitted.refusals[0])
+        if admitted.rejections:
+            return wire.Result.FromString(admitted.rejections[0])
         return self.do(wire.CommandBatch.FromString(admitted.encoded).submissions[0])
 
     def code(self, submission):

@@ -17,7 +17,7 @@ from kvorum_server.events import (
     WatchesRequested,
 )
 from kvorum_server.kv.rows import encoded_owner
-from kvorum_server.multigroup.access import BLIND_MS
+from kvorum_server.multigroup.access import STALE_MS_MAX
 from kvorum_server.placement.catalog import STAMP_MS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.unit.server.kv.kv_harness import Harness
@@ -128,7 +128,7 @@ def test_member_and_user_changes_require_capability(node: Guarded) -> None:
 
 
 def test_denied_status_request_lists_sufficient_capabilities(node: Guarded) -> None:
-    rejection = node.machine.manager.access.refuse(BOB, "status")
+    rejection = node.machine.manager.access.check_capability(BOB, "status")
     assert rejection is not None
     assert rejection.message.endswith("the capability status (members and backup include it)")
 
@@ -386,23 +386,25 @@ def test_request_ids_are_scoped_per_user(node: Guarded) -> None:
 
 def test_node_with_stale_catalog_rejects_requests(node: Guarded) -> None:
     access, machine = node.machine.manager.access, node.machine
-    later = machine.now + BLIND_MS
+    later = machine.now + STALE_MS_MAX
     catalog = machine.manager.replicas.pop(CATALOG_GROUP)
     access.tick(later)
     machine.manager.replicas[CATALOG_GROUP] = catalog
-    assert access.refuse(ANN, "members") is None
+    assert access.check_capability(ANN, "members") is None
     access._now = later + 1
-    rejection = access.refuse(ANN, "members")
+    rejection = access.check_capability(ANN, "members")
     assert rejection is not None
     assert rejection.code == wire.UNAVAILABLE
-    assert access.refuse(ANN, "status") is None, "status must stay available for diagnosis"
-    assert access.refuse(BOB, "status") is not None
+    assert access.check_capability(ANN, "status") is None, (
+        "status must stay available for diagnosis"
+    )
+    assert access.check_capability(BOB, "status") is not None
 
 
 def test_node_with_lost_catalog_state_rejects_all_users(node: Guarded) -> None:
     node.machine.manager.replicas[CATALOG_GROUP].consensus.lose_state()
     for caller in (None, CAT, ANN):
         assert node.do(put(b"a/x"), caller).code == wire.UNAVAILABLE
-        rejection = node.machine.manager.access.refuse(caller, "status")
+        rejection = node.machine.manager.access.check_capability(caller, "status")
         assert rejection is not None
         assert rejection.code == wire.UNAVAILABLE

@@ -269,7 +269,7 @@ def test_status_reports_why_member_cannot_be_drained() -> None:
         lambda: (
             (leader := cluster.leader(CATALOG_GROUP)) is not None
             and leader.manager.replicas[CATALOG_GROUP].waiting_for
-            == "n4 cannot be emptied: partitions need 3 other nodes"
+            == "n4 cannot be drained: the partitions need 3 other nodes"
         )
     )
 

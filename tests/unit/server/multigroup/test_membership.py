@@ -7,7 +7,7 @@ from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Bootstrapped, JoinRequested, Proposed, Received
 from kvorum_server.multigroup.membership import (
     FORGOTTEN_TIMEOUTS,
-    QUIET_REPORT_TICKS,
+    IDLE_REPORT_TICKS,
     REPORT_TICKS,
     describe,
 )
@@ -214,7 +214,7 @@ def test_removal_that_would_lose_quorum_is_rejected() -> None:
     first = cluster.machines[0]
     first.manager.peers.discard(33)
     rejection = submit(cluster, remove("n2"))
-    assert "cannot remove n2: group 0 would have no quorum, n3 not connected" in str(rejection)
+    assert "cannot remove n2: group 0 would have no quorum: n3 is not connected" in str(rejection)
     assert submit(cluster, remove("n3")).HasField("done")
 
 
@@ -286,7 +286,7 @@ def test_replica_unknown_to_any_leader_is_retired() -> None:
     name_replica(outside, 9)
     cluster.tick(2 * REPORT_TICKS)
     assert GROUP in outside.manager.replicas, "its leader may only be slow"
-    cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + QUIET_REPORT_TICKS)
+    cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + IDLE_REPORT_TICKS)
     assert GROUP not in outside.manager.replicas
 
 
@@ -317,7 +317,7 @@ def test_removing_voter_whose_state_is_needed_is_rejected() -> None:
     ]
     cluster.tick(2)
     rejection = submit(cluster, remove("n2"))
-    assert "cannot remove n2: group 1 would have no quorum, n3 has no state yet" in str(rejection)
+    assert "cannot remove n2: group 1 would have no quorum: n3 has no state yet" in str(rejection)
     second.manager.peers.clear()
     assert submit(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
@@ -343,7 +343,7 @@ def test_dead_node_with_open_connection_counts_as_disconnected() -> None:
     assert 33 in first.manager.peers
     cluster.tick(first.manager.config.election_ticks_max + 1)
     refused = submit(cluster, remove("n2"))
-    assert "group 0 would have no quorum, n3 not connected" in refused.error.message
+    assert "group 0 would have no quorum: n3 is not connected" in refused.error.message
     submit(cluster, add("n4"))
     arrive(cluster, 44, "n4")
     cluster.tick(6 * REPORT_TICKS)

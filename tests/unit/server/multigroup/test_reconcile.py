@@ -71,7 +71,7 @@ def test_voter_is_removed_via_joint_configuration() -> None:
 def test_step_without_connected_quorum_waits() -> None:
     step = next_step(THREE, placement(11, 33), set(), {1, 2}, lambda identity: f"n{identity // 11}")
     assert step.configuration is None
-    assert step.waiting == "no quorum would be left without n3"
+    assert step.waiting == "the change needs n3 for a quorum"
     assert next_step(THREE, placement(11, 22), set(), {1, 2}).configuration is not None
 
 
@@ -104,7 +104,7 @@ def test_change_that_would_prevent_elections_waits() -> None:
     )
     assert (step.configuration, step.waiting) == (
         None,
-        "no quorum would be left without 66 and 77",
+        "the change needs 66 and 77 for a quorum",
     )
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Received, Ticked
-from kvorum_server.multigroup.membership import QUIET_REPORT_TICKS, REPORT_TICKS
+from kvorum_server.multigroup.membership import IDLE_REPORT_TICKS, REPORT_TICKS
 from kvorum_server.multigroup.tick_skipper import is_idle
 from kvorum_server.types import CATALOG_GROUP, Envelope, HeartbeatRequest
 from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY, put, trio
@@ -51,11 +51,11 @@ def test_node_with_pending_work_does_not_sleep() -> None:
     assert remaining <= CONFIG.heartbeat_ticks or follower.manager.skippable_ticks == 0
 
 
-@pytest.mark.parametrize("later", range(0, QUIET_REPORT_TICKS, 10))
+@pytest.mark.parametrize("later", range(0, IDLE_REPORT_TICKS, 10))
 def test_heartbeats_of_one_group_do_not_delay_election_of_another(later: int) -> None:
     cluster = trio()
     leader, follower, _ = cluster.machines
-    cluster.tick(2 * QUIET_REPORT_TICKS + later)
+    cluster.tick(2 * IDLE_REPORT_TICKS + later)
     while not follower.manager.skippable_ticks:
         cluster.tick()
     catalog, silent = follower.manager.replicas[CATALOG_GROUP], follower.replica.consensus

@@ -23,7 +23,7 @@ def test_upkeep_kinds_are_proposed_while_other_kinds_are_in_flight():
     leader = trio().machines[0]
     requests = leader.replica.requests
     settle = wire.Submission(settle=wire.Settle())
-    requests.conclude(b"name", settle, 10, is_urgent=True)
+    requests.queue_follow_up(b"name", settle, 10, is_urgent=True)
     leader.turn(Ticked(leader.free_bytes))
     for _ in range(2):
         requests.submit_own(wire.Submission(lease_expire=wire.LeaseExpire()))

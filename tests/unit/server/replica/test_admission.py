@@ -38,7 +38,7 @@ def admit_batch(
 
 
 def codes(admitted: Admitted) -> list[int]:
-    return [wire.Result.FromString(rejection).error.code for rejection in admitted.refusals]
+    return [wire.Result.FromString(rejection).error.code for rejection in admitted.rejections]
 
 
 def with_unknown_field(message: bytes, *path: int) -> bytes:
@@ -56,7 +56,7 @@ def test_client_bytes_enter_log_unchanged() -> None:
     admitted = admit_batch(commands, 2)
     assert admitted.encoded is commands
     assert admitted.ids == [0, 1]
-    assert not admitted.refusals
+    assert not admitted.rejections
 
 
 def test_request_id_requires_its_feature_level() -> None:
@@ -70,7 +70,7 @@ def test_request_id_requires_its_feature_level() -> None:
 def test_rejected_command_does_not_affect_others_in_batch() -> None:
     large = put(b"k" * (MACHINE._config.key_bytes_max + 1))
     admitted = admit_batch(encoded(put(b"a"), large, put(b"c")), 3)
-    assert (admitted.ids, admitted.refused_ids) == ([0, 2], [1])
+    assert (admitted.ids, admitted.rejected_ids) == ([0, 2], [1])
     assert codes(admitted) == [LIMIT_EXCEEDED]
     assert admitted.encoded == encoded(put(b"a"), put(b"c"))
 
@@ -94,14 +94,14 @@ def test_non_canonical_encoding_is_admitted_unchanged() -> None:
     submission = explicit_zero + put(b"a").SerializeToString()
     commands = b"\x0a" + bytes([len(submission)]) + submission
     admitted = admit_batch(commands)
-    assert (admitted.encoded, admitted.refusals) == (commands, [])
+    assert (admitted.encoded, admitted.rejections) == (commands, [])
 
 
 def test_unknown_field_rejects_only_its_command() -> None:
     strange = with_unknown_field(put(b"b").SerializeToString())
     commands = encoded(put(b"a")) + b"\x0a" + bytes([len(strange)]) + strange
     admitted = admit_batch(commands, 2)
-    assert (admitted.ids, admitted.refused_ids) == ([0], [1])
+    assert (admitted.ids, admitted.rejected_ids) == ([0], [1])
     assert admitted.encoded == encoded(put(b"a"))
 
 
@@ -139,7 +139,7 @@ def test_invalid_batch_is_malformed(commands: bytes) -> None:
 @given(st.binary(max_size=100), st.integers(1, 3))
 def test_arbitrary_bytes_are_admitted_whole_or_rejected(data: bytes, count: int) -> None:
     admitted = admit_batch(data, count)
-    assert sorted(admitted.ids + admitted.refused_ids) == list(range(count))
+    assert sorted(admitted.ids + admitted.rejected_ids) == list(range(count))
     batch = wire.CommandBatch.FromString(admitted.encoded)
     assert list(batch.submissions) == admitted.submissions
     batch.DiscardUnknownFields()
@@ -158,7 +158,7 @@ def test_a_mutated_command_never_enters_the_log_in_another_form(
             wire.CommandBatch.FromString(bytes(mutated)).submissions
         )
     else:
-        assert len(admitted.refusals) == 1
+        assert len(admitted.rejections) == 1
 
 
 LEADER = alone()
@@ -184,7 +184,7 @@ def test_full_disk_admits_only_commands_that_free_space(command: str) -> None:
     getattr(submission, command).SetInParent()
     admitted = admit_batch(encoded(submission), disk_full="there are 7 free bytes")
     refused_for_space = codes(admitted) == [DISK_FULL]
-    otherwise_admitted = not admit_batch(encoded(submission)).refusals
+    otherwise_admitted = not admit_batch(encoded(submission)).rejections
     assert refused_for_space == (otherwise_admitted and command not in FREEING_COMMANDS)
 
 
@@ -199,7 +199,7 @@ def packed(config: Config, *sizes: int) -> list[int]:
     for batch in batches:
         parsed = wire.CommandBatch.FromString(batch.payload()).submissions
         assert list(parsed) == batch.submissions
-        assert sum(len(ids) for _, ids in batch.takers) == len(parsed)
+        assert sum(len(ids) for _, ids in batch.clients) == len(parsed)
     return [len(batch.submissions) for batch in batches]
 
 

@@ -12,11 +12,11 @@ ENTRIES = [Entry(9 + n, 3 + n // 2, EntryKind.COMMANDS, 100 + n, 1, b"%d" % n) f
 def test_tail_is_readable_from_any_index_after_start() -> None:
     overlay = Overlay(MemoryEngine())
     tail = LogTail(overlay, 7, (8, 2))
-    assert not tail.reaches_on_from(8), "there is nothing after the snapshot yet"
+    assert not tail.has_entry_after(8), "there is nothing after the snapshot yet"
     for entry in ENTRIES:
         tail.add(entry)
         overlay.flush()
-    assert [tail.reaches_on_from(index) for index in (7, 8, 11, 12)] == [False, True, True, False]
+    assert [tail.has_entry_after(index) for index in (7, 8, 11, 12)] == [False, True, True, False]
     assert tail.after(8, 1 << 20) == (2, tuple(ENTRIES))
     assert tail.after(10, 1 << 20) == (3, tuple(ENTRIES[2:]))
     assert tail.after(9, 2 * (ENTRY_OVERHEAD_BYTES + 1)) == (3, tuple(ENTRIES[1:3]))

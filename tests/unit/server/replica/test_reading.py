@@ -44,9 +44,9 @@ def test_queries_of_one_turn_share_a_round_and_later_ones_take_the_next() -> Non
     assert not readers.has_new
     readers.add(CLIENT, 3, get(b"k"))
     second = readers.seal()
-    assert readers.refuse(first) == [(CLIENT, 1), (CLIENT, 2)]
+    assert readers.reject(first) == [(CLIENT, 1), (CLIENT, 2)]
     assert readers.waiting == 1
-    assert readers.refuse(second) == [(CLIENT, 3)]
+    assert readers.reject(second) == [(CLIENT, 3)]
 
 
 def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
@@ -82,14 +82,14 @@ def test_long_scan_takes_many_turns_without_blocking_reads() -> None:
         turns += 1
     assert machine.answers[scan].range.count == 20
     assert turns > 5
-    assert machine.replica.requests.readers.waiting == 0
+    assert machine.replica.requests.reads.waiting == 0
 
 
 def test_many_scans_take_turns() -> None:
     machine = filled(20)
     scans = machine.ask(*[count_all()] * (SLICES_PER_TURN + 1))
     while machine.turn().again:
-        assert machine.replica.requests.readers.waiting > 0
+        assert machine.replica.requests.reads.waiting > 0
     assert [machine.answers[scan].range.count for scan in scans] == [20] * len(scans)
 
 
@@ -104,7 +104,7 @@ def test_queries_of_disconnected_client_are_dropped() -> None:
         Disconnected(CLIENT),
     )
     while machine.turn().again:
-        assert machine.replica.requests.readers.waiting == 1
+        assert machine.replica.requests.reads.waiting == 1
     assert machine.answers[kept].range.count == 20
     assert not {98, 99} & set(machine.answers)
 
@@ -148,7 +148,7 @@ def test_gets_per_turn_are_limited_and_served_round_robin() -> None:
     assert [request in machine.answers for request in flood[:4]] == [True, True, True, False]
     assert one in machine.answers
     while machine.turn().again:
-        assert machine.replica.requests.readers.waiting > 0
+        assert machine.replica.requests.reads.waiting > 0
     assert set(flood) <= set(machine.answers)
 
 
@@ -165,7 +165,7 @@ def test_reply_bytes_per_turn_are_limited() -> None:
 def test_open_scans_per_connection_are_limited() -> None:
     machine = filled(20)
     machine.ask(*[count_all()] * (SCANS_OPEN_MAX * 3))
-    readers = machine.replica.requests.readers
+    readers = machine.replica.requests.reads
     most = 0
     while machine.turn().again:
         most = max(most, *readers._open.values())
@@ -184,7 +184,7 @@ def test_queries_of_paused_client_are_not_run() -> None:
     assert not set(waiting) & set(machine.answers)
     machine.turn(BackpressureOff(CLIENT))
     while machine.turn().again:
-        assert machine.replica.requests.readers.waiting > 0
+        assert machine.replica.requests.reads.waiting > 0
     assert set(waiting) <= set(machine.answers)
 
 
@@ -194,7 +194,7 @@ def test_disconnect_of_paused_client_drops_its_queries() -> None:
     machine.turn(BackpressureOn(CLIENT))
     machine.ask(get(b"key 00"))
     machine.turn(Disconnected(CLIENT))
-    assert machine.replica.requests.readers.waiting == 0
+    assert machine.replica.requests.reads.waiting == 0
     assert not machine.turn().again
 
 

@@ -165,7 +165,7 @@ def test_query_blocked_by_dead_client_returns_locked() -> None:
     machine.tick(LOCKED_MS_MAX // machine.config.tick_ms + 2)
     assert machine.error(request).code == wire.LOCKED
     assert gone not in machine.answers
-    assert requests(machine).readers.waiting == 0
+    assert requests(machine).reads.waiting == 0
 
 
 def test_deposed_leader_drops_pending_finish() -> None:

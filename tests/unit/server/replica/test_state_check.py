@@ -4,7 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum_server.replica.state_check import RESEND_TICKS, RESENDS, StateCheckResult, judge
+from kvorum_server.replica.state_check import (
+    RESEND_TICKS,
+    RESENDS,
+    StateCheckResult,
+    compare_hashes,
+)
 from kvorum_server.storage.rows import Table, table_prefix
 from kvorum_server.types import Configuration, Member, SnapshotChunk, StateDamage, StateHash
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, Sent, Trio, put, trio
@@ -44,7 +49,7 @@ def test_hash_shared_by_quorum_of_voters_is_correct(
     differing: tuple[int, ...],
     missing: tuple[int, ...],
 ) -> None:
-    assert judge(configuration, 9, 100, answers) == StateCheckResult(
+    assert compare_hashes(configuration, 9, 100, answers) == StateCheckResult(
         9, 100, agreed, differing, missing
     )
 
@@ -55,16 +60,16 @@ def test_hash_shared_by_quorum_of_voters_is_correct(
         (StateCheckResult(9, 0, 7, (), ()), "entry 9: equal (0000000000000007)"),
         (
             StateCheckResult(9, 0, 7, (), (2,)),
-            "entry 9: equal (0000000000000007), no answer of replica 2",
+            "entry 9: equal (0000000000000007), no response from replica 2",
         ),
         (
             StateCheckResult(9, 0, None, (), (2, 3)),
-            "entry 9: too few answers, no answer of replicas 2 and 3",
+            "entry 9: too few replicas responded, no response from replicas 2 and 3",
         ),
         (
             StateCheckResult(9, 0, None, (1, 2), (3,)),
             "entry 9: the states of replicas 1 and 2 differ and no quorum agrees, "
-            "no answer of replica 3",
+            "no response from replica 3",
         ),
     ],
 )
@@ -82,7 +87,7 @@ def compared(cluster: Trio) -> Machine:
         leader.propose(put(b"key%d" % number))
         cluster.settle()
     for _ in range(60):
-        if leader.replica.comparison.verdict is None:
+        if leader.replica.state_check.last_result is None:
             cluster.tick()
     return leader
 
@@ -91,11 +96,11 @@ def test_follower_verifies_corruption_notice() -> None:
     cluster = trio(COMPARING)
     leader = compared(cluster)
     follower = cluster.machines[1].replica
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert verdict.agreed is not None
     term, index = follower.consensus.term, verdict.index
-    comparison, agreed = follower.comparison, verdict.agreed
+    comparison, agreed = follower.state_check, verdict.agreed
     right, wrong = StateDamage(term, index, agreed), StateDamage(term, index, agreed + 1)
     assert not comparison.is_damaged(leader.replica.replica, right)
     assert comparison.is_damaged(leader.replica.replica, wrong)
@@ -125,7 +130,7 @@ def test_lost_hashes_are_resent_limited_times() -> None:
     leader = compared(cluster)
     cluster.tick(RESEND_TICKS * (RESENDS + 1))
     assert sent.count(22) == sent.count(33) == RESENDS
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert verdict.missing == (2, 3)
     assert not verdict.differs
@@ -142,7 +147,7 @@ def test_leader_with_disputed_state_sends_no_snapshot() -> None:
     for number in range(40):
         leader.propose(put(b"key%d" % number))
         cluster.settle()
-    while not leader.replica.comparison.is_in_doubt:
+    while not leader.replica.state_check.lacks_majority:
         cluster.tick()
     chunks: list[SnapshotChunk] = []
 

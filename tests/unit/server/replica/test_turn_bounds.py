@@ -165,7 +165,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
     leader, follower, behind = cluster.machines
     assert isinstance(leader, Measured)
     assert isinstance(follower, Measured)
-    leader.replica.cut(leader.replica.applied[0], leader.config.log_bytes_max, Outbox())
+    leader.replica.compact_log(leader.replica.applied[0], leader.config.log_bytes_max, Outbox())
     cluster.cut_off = set()
     leader.costs.clear()
     follower.costs.clear()
@@ -230,7 +230,7 @@ def test_a_command_that_may_touch_many_keys_fills_an_entry(
     for request, submission in zip(ids, submissions, strict=True):
         commands = CommandBatch(submissions=[submission]).SerializeToString()
         admitted = admit(commands, (request,), machine, None, level=1)
-        admitted.refused_ids.clear()
+        admitted.rejected_ids.clear()
         admitted.submissions, admitted.ids, admitted.encoded = [submission], [request], commands
         batcher.add(CLIENT, admitted)
     assert len(batcher.take()) == entries

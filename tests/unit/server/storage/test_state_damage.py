@@ -77,15 +77,15 @@ def test_equal_states_are_found_equal_once_an_interval() -> None:
     leader = cluster.machines[0]
     fill(cluster, leader)
     cluster.tick(60)
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert verdict.describe().endswith(")"), "all replicas responded"
     assert verdict.agreed is not None
     assert not verdict.differs
-    assert leader.replica.comparison.agreed_at[0] == verdict.index
+    assert leader.replica.state_check.agreed_at[0] == verdict.index
     # Nothing was written since: nothing is compared again.
     cluster.tick(100)
-    assert leader.replica.comparison.verdict == verdict
+    assert leader.replica.state_check.last_result == verdict
 
 
 def test_comparison_runs_on_request() -> None:
@@ -93,14 +93,14 @@ def test_comparison_runs_on_request() -> None:
     leader = cluster.machines[0]
     fill(cluster, leader)
     cluster.tick(100)
-    assert leader.replica.comparison.verdict is None, (
+    assert leader.replica.state_check.last_result is None, (
         "an interval of 0 disables automatic comparison"
     )
     for machine in cluster.machines:
         machine.turn(StateCheckRequested())
     cluster.tick(40)
     for group in (0, GROUP):
-        verdict = leader.manager.replicas[group].comparison.verdict
+        verdict = leader.manager.replicas[group].state_check.last_result
         assert verdict is not None
         assert not verdict.differs
         assert not verdict.missing
@@ -125,7 +125,7 @@ def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
     cluster.tick(100)
     leader.turn(StateCheckRequested())
     cluster.tick(100)
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert not verdict.differs
     assert not verdict.missing
@@ -156,7 +156,7 @@ def test_no_state_is_dropped_without_majority_hash() -> None:
         start = table_prefix(machine.replica.space, Table.CURRENT)
         machine.engine.write({start + b"ghost\x00\x01": b"%d" % machine.identity})
     cluster.tick(60)
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert verdict.agreed is None
     assert verdict.differing == (1, 2, 3)
@@ -171,9 +171,9 @@ def test_unresponsive_replica_is_reported_missing_after_timeout() -> None:
     leader.propose(put(b"more"))
     # The stream stays open, but no messages arrive.
     cluster.tick(60)
-    assert leader.replica.comparison.verdict is None
+    assert leader.replica.state_check.last_result is None
     cluster.tick(60)
-    verdict = leader.replica.comparison.verdict
+    verdict = leader.replica.state_check.last_result
     assert verdict is not None
     assert verdict.missing == (3,)
     assert not verdict.differs
