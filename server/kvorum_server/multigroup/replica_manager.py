@@ -79,8 +79,8 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 class ReplicaManager:
     """All replicas of a node.
 
-    Only ``turn``, ``absorb``, ``skip_ticks`` and ``moved_to`` change its state. The other public
-    methods and properties are read-only.
+    Only ``turn``, ``skip_ticks`` and ``moved_to`` change its state. The other public methods and
+    properties are read-only.
     """
 
     def __init__(
@@ -242,54 +242,6 @@ class ReplicaManager:
         self._deactivate_idle()
         effects.again = self.has_work
         return effects
-
-    def absorb(self, event: Event, moment: float) -> Event | None:
-        """Handle `event` without the overhead of ``turn`` if possible; return the unhandled part.
-
-        This covers events that rarely produce effects: responses to a leader, and completed writes
-        that no message waits for. If they do produce work, ``has_work`` becomes true.
-        """
-        if isinstance(event, Received):
-            for place, envelope in enumerate(event.envelopes):
-                if not self._absorbs_message(event.peer, envelope):
-                    return Received(event.peer, event.envelopes[place:]) if place else event
-            return None
-        is_absorbed = isinstance(event, Appended) and self._absorbs_write(event.write, moment)
-        return None if is_absorbed else event
-
-    def _absorbs_message(self, peer: NodeId, envelope: Envelope) -> bool:
-        replica = self.replicas.get(envelope.group)
-        if replica is None or replica.replica != envelope.target_replica:
-            return False
-        replica.consensus.advance_to(self._replicas.ticks)
-        if not replica.absorbs(peer, envelope):
-            return False
-        self._activate_if_due(replica)
-        return True
-
-    def _absorbs_write(self, number: int, moment: float) -> bool:
-        for write in self._writes.until(number):
-            if write.then:
-                return False
-            for held in write.held:
-                replica = self.replicas.get(held.group)
-                if replica is None or replica.replica != held.replica or held.messages:
-                    return False
-        if any(replica.has_due_backlog for replica in self.replicas.values()):
-            return False  # the backlog was waiting for this write
-        for write in self._writes.confirm(number):
-            for held in write.held:
-                replica = self.replicas[held.group]
-                replica.confirm(held, moment)
-                self._activate_if_due(replica)
-        return True
-
-    def _activate_if_due(self, replica: Replica) -> None:
-        if replica.consensus.has_ready():
-            self._activate(replica)
-        else:
-            # The next tick may have to send the commit index to a follower.
-            self._skipper.check_consensus(replica)
 
     @property
     def has_work(self) -> bool:
@@ -456,7 +408,10 @@ class ReplicaManager:
                 return
             self._wake(replica)
             replica.step(peer, envelope, outbox)
-            if not replica.is_done(outbox):
+            if replica.is_done(outbox):
+                # After a late acknowledgement, the next tick must send the commit index.
+                self._skipper.check_consensus(replica)
+            else:
                 self._active[replica.group] = replica
         elif is_gone and not isinstance(envelope.message, ReplicaRemoved):
             outbox.send_message(

@@ -6,7 +6,6 @@ as the acknowledgement of earlier entries, waits for the newest write in flight.
 confirmed in order.
 """
 
-import itertools
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -49,10 +48,6 @@ class Writes:
             self._in_flight[-1].held.extend(outbox.held)
             self._in_flight[-1].then.extend(outbox.when_durable)
         return None
-
-    def until(self, number: int) -> Iterator[PendingWrite]:
-        """Iterate over the pending writes up to `number`."""
-        return itertools.takewhile(lambda write: write.number <= number, self._in_flight)
 
     def confirm(self, number: int) -> Iterator[PendingWrite]:
         """Remove and yield, in order, the writes up to `number`, which are now durable."""

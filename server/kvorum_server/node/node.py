@@ -410,10 +410,6 @@ class Node:
 
     # --- Driver interface ---
 
-    def clock(self) -> float:
-        """See ``Driver``."""
-        return boot_time()
-
     def turn_soon(self) -> None:
         """See ``Driver``."""
         self._loop.call_soon(self._guard, self._turn, boot_time())

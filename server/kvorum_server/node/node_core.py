@@ -57,10 +57,6 @@ HELLO_TICKS = 8
 class Driver(Protocol):
     """The environment that runs a node. Requests complete later, never during the call."""
 
-    def clock(self) -> float:
-        """Return the node's monotonic time in seconds."""
-        ...
-
     def turn_soon(self) -> None:
         """Schedule a call of ``NodeCore.turn``. Not called again until that call has run."""
         ...
@@ -95,9 +91,6 @@ class NodeCore:
 
     It is created after the log and the state are open. ``now`` is monotonic time in seconds.
     """
-
-    _failure: Exception | None = None
-    """An exception from ``post``, which the next call of ``turn`` raises."""
 
     def __init__(
         self,
@@ -181,25 +174,9 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Process `event` immediately or queue it, and schedule ``turn`` if work remains."""
-        left = event if self._turn_is_due else self._absorb(event)
-        if left is not None:
-            self._inbox.append(left)
-        if left is not None or self.manager.has_work:
-            self._turn_soon()
-        elif self.tick_clock.is_skipping and not self.manager.skippable_ticks:
-            self.tick_clock.skip(0)
-            self._wake_when_due()
-
-    def _absorb(self, event: Event) -> Event | None:
-        """Process `event` immediately if possible, and return the part that must be queued."""
-        now = self._driver.clock()
-        try:
-            self._count_skipped_ticks(now)
-            return self.manager.absorb(event, now)
-        except Exception as error:  # noqa: BLE001 - the next turn raises it, so it stops the node, not just the stream
-            self._failure = error
-            return event
+        """Queue `event`, and schedule ``turn`` to process it."""
+        self._inbox.append(event)
+        self._turn_soon()
 
     def _turn_soon(self) -> None:
         if not self._turn_is_due:
@@ -214,8 +191,6 @@ class NodeCore:
 
         `now` is the node's time in seconds, and `waited` is the time since this call was scheduled.
         """
-        if self._failure is not None:
-            raise self._failure
         self._turn_is_due = False
         self._count_skipped_ticks(now)
         events, self._inbox = self._inbox, []

@@ -51,11 +51,6 @@ class TickClock:
         self._skipping = ticks
 
     @property
-    def is_skipping(self) -> bool:
-        """Whether there may be skipped ticks that have not been counted yet."""
-        return self._skipping > 0
-
-    @property
     def wakes_at(self) -> float:
         """The time of the next tick that is not skipped."""
         return self.next_at + self._skipping * self._tick_seconds

@@ -172,19 +172,6 @@ class Replica(ReplicaBase):
             case _:
                 self.step_consensus(source, message, outbox)
 
-    def absorbs(self, peer: NodeId, envelope: Envelope) -> bool:
-        """On the leader: handle an append or heartbeat response, which needs no Outbox.
-
-        Return False if the message must go through ``step`` instead.
-        """
-        message, source = envelope.message, envelope.source_replica
-        if not self.is_leader or not isinstance(message, (AppendResponse, HeartbeatResponse)):
-            return False
-        if self.consensus.configuration.identity_of(source) != peer:
-            return False
-        self.consensus.step(source, message)
-        return True
-
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
@@ -271,18 +258,14 @@ class Replica(ReplicaBase):
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
         """Handle a durable write: confirm its entries and send the messages that waited for it."""
-        self.confirm(held, outbox.moment)
-        if held.term == self.consensus.term:
-            for target, message in held.messages:
-                self.send(target, message, outbox)
-
-    def confirm(self, held: SendAfterSync, moment: float) -> None:
-        """Record that the entries of a write are durable."""
         index, term = held.last
         if index:
             self.consensus.appended(index, term)
             if self.is_leader:
-                self.log_moments.durable(index, moment)
+                self.log_moments.durable(index, outbox.moment)
+        if held.term == self.consensus.term:
+            for target, message in held.messages:
+                self.send(target, message, outbox)
 
     def apply(self, outbox: Outbox) -> None:
         """Apply committed entries within the work budget, and reply to their clients."""

@@ -356,7 +356,7 @@ class Node:
         return 1 + int(self._generator.expovariate(1 / mean))
 
     def clock(self) -> float:
-        """See ``Driver``."""
+        """Return this node's monotonic time in seconds."""
         return self._clock_base / 1000 + self.world.scheduler.now * self._clock_rate / SECOND
 
     def step_clock(self, milliseconds: int) -> None:

@@ -510,7 +510,7 @@ def test_stall_advances_log_time_by_at_most_one_election_timeout() -> None:
         machine.manager.turn(0, [Ticked(PLENTY)])
 
 
-# --- Between two turns ---
+# --- Responses to the leader ---
 
 
 def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
@@ -531,21 +531,23 @@ def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
-def test_only_one_response_to_put_needs_turn(order: tuple[int, ...]) -> None:
+def test_put_is_answered_once_it_is_committed_and_durable_on_the_leader(
+    order: tuple[int, ...],
+) -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
     responses = answers_to_a_put(leader, followers)
-    needed = []
+    replied = []
     for place in order:
-        assert leader.manager.absorb(responses[place], 0.0) is None
-        needed.append(leader.manager.has_work)
+        leader.turn(responses[place])
         while leader.manager.has_work:
             leader.turn()
         leader.manager.check_invariants()
+        replied.append(leader.last_request in leader.answers)
     assert leader.answers[leader.last_request].HasField("put")
     # The second event commits. If the leader's sync comes last, apply waits for it.
-    assert needed == [False, order[2] != 0, order[2] == 0]
+    assert replied == [False, order[2] != 0, True]
     cluster.tick(8)
     assert [machine.value(b"k") for machine in cluster.machines] == [b"v"] * 3
 
@@ -560,13 +562,13 @@ def test_idle_leader_wakes_to_send_commit_index() -> None:
     leader.settle()
     leader.tick()
     leader.sent = []
-    assert leader.manager.absorb(second, 0.0) is None
+    leader.turn(second)
     assert leader.manager.skippable_ticks == 0
     leader.tick()
     assert followers[1].identity in {target for target, _ in leader.sent}
 
 
-def test_awaited_event_triggers_turn() -> None:
+def test_late_response_completes_leader_transfer() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
@@ -575,9 +577,7 @@ def test_awaited_event_triggers_turn() -> None:
     leader.turn(TransferRequested(GROUP, followers[1].identity))
     leader.settle()
     assert not leader.manager.has_work
-    assert leader.manager.absorb(second, 0.0) is None
-    assert leader.manager.has_work, "the transfer target has caught up"
-    leader.turn()
+    leader.turn(second)  # the transfer target has caught up
     assert TimeoutNow in {type(envelope.message) for _, envelope in leader.sent}
 
 
@@ -604,9 +604,9 @@ def test_late_response_can_commit_under_joint_configuration() -> None:
     cluster.settle()
     reconfigure(outgoing=())
     assert request not in leader.answers
-    assert leader.manager.absorb(Received(late.identity, (withheld[0],)), 0.0) is None
-    assert leader.manager.has_work
-    leader.turn()
+    leader.turn(Received(late.identity, (withheld[0],)))
+    while leader.manager.has_work:
+        leader.turn()
     assert leader.answers[request].HasField("put")
 
 
