@@ -45,7 +45,6 @@ from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS, LeaseTable, timestamp_
 from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
-from kvorum_server.kv.put_answers import PutAnswers
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection, encoded_error
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
@@ -78,7 +77,6 @@ class KvMachine:
 
     __slots__ = (
         "_admission",
-        "_answers",
         "_cleaner",
         "_config",
         "_group",
@@ -155,7 +153,6 @@ class KvMachine:
         self._cleaner = Cleaner(space, overlay)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
-        self._answers = PutAnswers()
         self._limits = NO_LIMITS
         self._range_was_rejected = False
         self.hash_due = False
@@ -360,7 +357,9 @@ class KvMachine:
         ):
             return self._run(self._operations.put, put)
         self._versions.put(put.key, put.value)
-        return self._answers.encode(self._versions.commit())
+        result = Result()
+        result.put.revision = self._versions.commit()
+        return result.SerializeToString()
 
     def _run(self, operation: Callable[[Any, Result, Budget], None], command: object) -> bytes:
         """Run a single operation as a command."""
