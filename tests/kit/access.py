@@ -11,7 +11,7 @@ ANONYMOUS_CALLER = RemoteCaller("127.0.0.1:5000")
 
 
 def open_access() -> Access:
-    return Access({}, ClusterView({}), Auditor((), is_on=False), is_guarded=False)
+    return Access({}, ClusterView({}), Auditor((), is_on=False), requires_tls=False)
 
 
 def open_guard() -> CallGuard:

@@ -17,7 +17,7 @@ from kvorum_server.events import (
 )
 from kvorum_server.kv.machine import KvMachine
 from kvorum_server.kv.watch import EFFORT_BYTES
-from kvorum_server.replica.outbox import WATCHING_PER_TURN, Outbox
+from kvorum_server.replica.outbox import WATCH_EVENTS_PER_COMMAND, Outbox
 from kvorum_server.types import AppendResponse, Committed
 from tests.unit.server.kv.watch_harness import WatchedMachine, alone, keys
 from tests.unit.server.multigroup.manager_setup import (
@@ -340,7 +340,7 @@ def test_event_delivery_per_turn_is_bounded() -> None:
     most = max(
         sum(len(events) for one in turn.watched for _, events in one.events) for turn in turns
     )
-    share = WATCHING_PER_TURN * CONFIG.apply_commands_max * EFFORT_BYTES
+    share = WATCH_EVENTS_PER_COMMAND * CONFIG.apply_commands_max * EFFORT_BYTES
     assert 0 < most < share + 2 * 2000 * 1100, "at most one extra event per half"
     assert {len(events) for events in machine.events_by_watch.values()} == {100}
 

@@ -3,7 +3,7 @@
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.events import Received, Ticked
 from kvorum_server.replica.reads import LOCKED_MS_MAX
-from kvorum_server.replica.requests import NOBODY, Requests
+from kvorum_server.replica.requests import THIS_NODE, Requests
 from kvorum_server.types import Envelope, GroupAnswer, GroupCall
 from tests.unit.server.multigroup.manager_setup import (
     GROUP,
@@ -35,7 +35,7 @@ def test_internal_commands_are_limited_and_get_no_reply() -> None:
     effects = machine.turn(Ticked(machine.free_bytes))
     machine.settle()
     assert machine.replica.applied[0] == before + 1
-    assert all(reply.connection != NOBODY for reply in effects.replies)
+    assert all(reply.connection != THIS_NODE for reply in effects.replies)
     requests(machine).submit_own(compact())
     machine.settle()
     machine.turn(Ticked(machine.free_bytes))
