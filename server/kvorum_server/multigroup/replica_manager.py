@@ -92,8 +92,7 @@ class ReplicaManager:
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the bootstrap record is durable here. It is sent to other nodes only then."""
-        self.disk_full = False
-        self.stopping = False
+        self.disk_full = self.stopping = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
@@ -140,11 +139,7 @@ class ReplicaManager:
         self._writes = Writes()
         self._checkpoints = Checkpoints(config, self.replicas)
         self._skipper = TickSkipper(
-            config=config,
-            replicas=self._replicas,
-            membership=self._membership,
-            group_requests=self._group_requests,
-            writes=self._writes,
+            config, self._replicas, self._membership, self._group_requests, self._writes
         )
         if recovered.bootstrap is not None:
             self._recover(recovered)

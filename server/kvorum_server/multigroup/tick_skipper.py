@@ -30,7 +30,6 @@ class TickSkipper:
 
     def __init__(
         self,
-        *,
         config: Config,
         replicas: ReplicaRegistry,
         membership: MembershipManager,

@@ -181,10 +181,8 @@ def admit(
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
         elif disk_full_reason and submission.WhichOneof("command") not in FREEING_COMMANDS:
-            remedy = "delete keys or compact, or add disk space"
-            rejections.setdefault(
-                position, error_result(DISK_FULL, f"{disk_full_reason}; {remedy}")
-            )
+            message = f"{disk_full_reason}; delete keys or compact, or add disk space"
+            rejections.setdefault(position, error_result(DISK_FULL, message))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, rejections)
