@@ -62,10 +62,14 @@ class Connection:
         )
         self._entry.drop = transport.abort
 
+    def drop(self) -> None:
+        """Abort the connection, with all its calls."""
+        self._entry.drop()
+
     def close_if_revoked(self) -> None:
         """Abort the connection, with all its calls, if its certificate is revoked."""
         if self._admission.is_revoked(self.caller.names.serial):
-            self._entry.drop()
+            self.drop()
 
     def check_tls(self, method: str) -> str:
         """Return why a call is rejected, and record the rejection; empty if it is accepted."""
@@ -83,7 +87,7 @@ class Connection:
         self.heard()
         if not self._is_settled:
             loop = asyncio.get_running_loop()
-            self._timeout = loop.call_later(seconds, lambda: self._entry.drop())
+            self._timeout = loop.call_later(seconds, self.drop)
 
     def heard(self) -> None:
         """Cancel the timeout, because the first request has arrived."""

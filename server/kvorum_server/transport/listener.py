@@ -14,7 +14,8 @@ import errno
 import resource
 import socket
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Protocol
+from functools import partial
+from typing import Protocol
 
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
@@ -88,6 +89,8 @@ class Listener:
         self._admission = admission or TlsPolicy()
         self._fail = fail
         self._tasks: set[asyncio.Task[None]] = set()
+        self._opening: set[asyncio.Task[None]] = set()
+        """The tasks in ``_tasks`` that wait for a first byte or a TLS handshake."""
         self._ends: set[End] = set()
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
@@ -118,8 +121,12 @@ class Listener:
     async def close(self) -> None:
         """Stop accepting connections and close the established ones."""
         self.stop_accepting()
-        await asyncio.sleep(0)  # a task that has not started yet could not close its socket
-        while self._tasks or self._ends:  # a pending handshake may complete meanwhile
+        for connection in list(self._connections):
+            connection.drop()
+        # Cancelling a handshake that has just completed would close its transport silently.
+        if self._opening:
+            await asyncio.wait(self._opening)
+        while self._tasks or self._ends:
             for task in self._tasks:
                 task.cancel()
             if self._tasks:
@@ -147,6 +154,7 @@ class Listener:
     def _ended(self, task: "asyncio.Task[None]") -> None:
         """Stop the node if a task failed, because an unhandled exception is a bug."""
         self._tasks.discard(task)
+        self._opening.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
             self._fail(error)
@@ -169,29 +177,23 @@ class Listener:
                 loop.call_later(ACCEPT_AGAIN_SECONDS, self._accept_from, listening)
                 return
             accepted.setblocking(False)
-            self._spawn(self._open(accepted, address))
+            connection = Connection(
+                address,
+                strangers=self._unauthenticated,
+                admission=self._admission,
+                drop=partial(_shut_down, accepted),
+                on_end=self._connections.discard,
+            )
+            self._connections.add(connection)
+            self._opening.add(self._spawn(self._open(accepted, connection)))
 
-    async def _open(self, accepted: socket.socket, name: tuple[Any, ...]) -> None:
+    async def _open(self, accepted: socket.socket, connection: Connection) -> None:
         """Perform the TLS handshake, if the client starts one, and start protocol detection."""
-        task = asyncio.current_task()
-        assert task is not None
-        connection = Connection(
-            name,
-            strangers=self._unauthenticated,
-            admission=self._admission,
-            drop=task.cancel,
-            on_end=self._connections.discard,
-        )
-        self._connections.add(connection)
         detector = ProtocolDetector(connection, self)
         try:
             await self._connect(accepted, detector)
         except OSError:  # the client disconnected, or the TLS handshake failed
             connection.ended()
-        except asyncio.CancelledError:
-            connection.ended()
-            detector.abort()  # the handshake may have completed just before the cancellation
-            raise
         else:
             self.keep(detector)
 
@@ -277,6 +279,12 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
             listening.close()
         raise
     return sockets
+
+
+def _shut_down(connection: socket.socket) -> None:
+    """Make the pending reads and writes of a socket fail, so that its owner closes it."""
+    with contextlib.suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)
 
 
 async def _first_byte(connection: socket.socket) -> bytes:

@@ -150,11 +150,6 @@ class ProtocolDetector(asyncio.Protocol):
         self._connection.ended()
         self._detach()
 
-    def abort(self) -> None:
-        """Close the connection, if it has been established."""
-        if hasattr(self, "_transport"):
-            self._transport.abort()
-
     async def close(self) -> None:
         """Abort the connection and wait until it is closed."""
         self._transport.abort()

@@ -548,7 +548,7 @@ async def test_stopping_node_notifies_peer(identities: tuple[int, int]) -> None:
         await connected(first, second)
         await second.stop()
         await until(
-            lambda: "peer lost n2: the node stops" in first.log.lines,
+            lambda: "peer lost n2: the node is stopping" in first.log.lines,
             "the reason is in the log",
         )
         await second.start()

@@ -1,6 +1,7 @@
 """Caller identification behind the listener, and its shutdown."""
 
 import asyncio
+import socket
 
 import grpc
 import grpc.aio
@@ -8,7 +9,7 @@ import pytest
 
 from kvorum_proto.wire.stream import dial
 from kvorum_server.transport.context import ServicerContext
-from tests.kit.cluster import free_ports
+from tests.kit.cluster import PATIENCE_SECONDS, free_ports
 from tests.unit.server.transport.listener_setup import listening, new_listener
 
 METHOD = "Test/Who"
@@ -54,3 +55,22 @@ async def test_close_does_not_wait_for_just_closed_connection() -> None:
     end.lost.set_result(None)
     await listener.close()
     assert not listener._ends
+
+
+@pytest.mark.uvloop
+@pytest.mark.parametrize("iterations", range(8))
+async def test_close_ends_a_connection_at_any_stage_of_opening(iterations: int) -> None:
+    async def wait(call: ServicerContext) -> None:
+        await asyncio.Event().wait()
+
+    failures: list[BaseException] = []
+    listener, port = new_listener({METHOD: wait}, failures), free_ports(1)[0]
+    await listener.start(f"127.0.0.1:{port}")
+    with socket.create_connection(("127.0.0.1", port)) as client:
+        client.sendall(f"kvorum/1 {METHOD}\n".encode() + bytes(4))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        async with asyncio.timeout(PATIENCE_SECONDS):
+            await listener.close()
+    assert not listener._connections
+    assert not failures
