@@ -118,9 +118,6 @@ class Configuration:
         identities = {member.replica: member.identity for member in self.members}
         object.__setattr__(self, "_identities", identities)
 
-    def __deepcopy__(self, _: object) -> "Configuration":
-        return self  # immutable, and the compiled class cannot be copied field by field
-
     @classmethod
     def initial(
         cls,

@@ -8,8 +8,7 @@ rollover, removal and oversized writes are frequent. Occasionally the disk is fu
 ``LogHistory(seed).run(steps)`` raises AssertionError if the log violates its guarantees.
 """
 
-import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 
 from kvorum_server.storage.disk import NoSpaceLeft
@@ -77,6 +76,14 @@ class Model:
     bootstrap: bytes | None = None
     replicas: dict[int, ModelReplica] = field(default_factory=dict)
     retired: dict[int, int] = field(default_factory=dict)
+
+    def copy(self) -> "Model":
+        """Return an independent copy. ``deepcopy`` fails on the compiled value classes."""
+        replicas = {
+            group: replace(one, entries=list(one.entries), skipped=dict(one.skipped))
+            for group, one in self.replicas.items()
+        }
+        return Model(self.bootstrap, replicas, dict(self.retired))
 
     def apply(self, record: Record) -> None:
         match record:
@@ -189,7 +196,7 @@ class LogHistory:
 
     def append(self) -> None:
         """Append one to four records that are valid for the model."""
-        after = copy.deepcopy(self.model)
+        after = self.model.copy()
         records = []
         for _ in range(self.random.randrange(1, 5)):
             record = self.record(after)

@@ -92,7 +92,7 @@ def messages_of(kind: type[typing.Any]) -> st.SearchStrategy[typing.Any]:
     if kind is SnapshotChunk:
         return snapshot_chunks
     rounds = st.builds(ReadRound, boot=U64, counter=U64)
-    types = typing.get_type_hints(DECLARED[kind.__name__])
+    types = typing.get_type_hints(DECLARED[kind.__name__].__init__)
     return st.builds(
         kind,
         **{f.name: PLAIN.get(types[f.name], rounds) for f in dataclasses.fields(kind)},
