@@ -67,7 +67,7 @@ class QueueEntry:
     seen_at: int
     until: int = 0
     rank: int = 0
-    """The entry's priority order; 0 for a reservation that its client has not activated yet."""
+    """Its order among waiters and active reservations; 0 if it delays no command."""
 
     # Waiters only.
     blocks_locks: bool = False
@@ -77,6 +77,8 @@ class QueueEntry:
     """The id of the transaction that this request last tried to prepare while it had priority."""
 
     # Reservations only.
+    first_rank: int = 0
+    """The next free rank when it became the first reservation. Lower ranks go before it."""
     activated_at: int = 0
     barrier: int | None = None
     """The last log index when its turn started. Commands up to it may not have yielded."""
@@ -87,9 +89,11 @@ class QueueEntry:
         """Whether this is a reservation and not a waiter."""
         return isinstance(self.name, bytes)
 
-    def extend(self, log_time: int) -> None:
+    def extend(self, log_time: int, intervals: int = 2) -> None:
         """Keep the priority of a waiter until its next attempt is expected."""
-        duration = max(WAIT_MS_MIN, self.until - self.seen_at, 2 * (log_time - self.seen_at))
+        duration = max(
+            WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
+        )
         self.seen_at, self.until = log_time, log_time + min(duration, WAIT_MS_MAX)
 
 
@@ -152,7 +156,9 @@ class LockQueue:
             # Its reads from before it yielded are stale, so it needs further attempts.
             entry.attempts_left -= 1
             entry.transaction = command.prepare.transaction.number or entry.transaction
-            entry.extend(log_time)
+            # A decision in another group and new reads may precede the next prepare.
+            is_prepared = command.HasField("prepare") and not decoded.HasField("error")
+            entry.extend(log_time, 4 if is_prepared else 2)
         else:
             self._remove(entry)
 
@@ -162,7 +168,7 @@ class LockQueue:
             return
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
         if entry is not None:
-            entry.rank = entry.position
+            entry.rank = entry.rank or self._next_position()
             entry.has_yielded |= has_yielded
             entry.blocks_locks |= not has_yielded
             entry.extend(log_time)
@@ -225,18 +231,30 @@ class LockQueue:
                     ),
                 )
         is_first = self._is_first(entry, log_time)
+        if is_first and not entry.first_rank:
+            entry.first_rank = self._next_position()
         if is_first and request.activate and not entry.rank:
-            entry.rank, entry.activated_at = self._next_position(), log_time
+            entry.rank, entry.activated_at, entry.barrier = self._next_position(), log_time, None
         end = entry.seen_at + self._transaction_ms_max
         if entry.rank:
             end = entry.activated_at + RESERVATION_MS_MAX
         entry.until = min(log_time + request.hold_ms, end)
-        if not is_first or not request.activate:
-            return is_first
+        return is_first and self._may_proceed(
+            entry, request.activate, log_time, applied, last_index
+        )
+
+    def _may_proceed(
+        self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
+    ) -> bool:
+        """Return whether the request of the first reservation for its keys can be granted."""
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
         elif entry.barrier is None:
             self._start_turn(entry, log_time, last_index)
+        if not activate:
+            # Waiters go first. Once the client activates the reservation in another group, a
+            # waiter that needs both groups could not finish, and the two would block each other.
+            return entry.barrier is not None
         if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
         if self._meets_abandoned_lock(entry.footprint, log_time):
@@ -268,13 +286,12 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Make all conflicting commands after the log index `last_index` yield to `own`."""
+        """Set the barrier of `own`, and revoke the ranks of conflicting expired entries."""
         own.barrier = last_index
         for entry in self._candidates(own.footprint):
             # The client of an expired entry may still retry, and its old rank would let it pass.
-            is_expired = entry.rank and entry.until < log_time
-            if is_expired and own.footprint.conflicts_with(entry.footprint):
-                entry.position = entry.rank = self._next_position()
+            if entry.until < log_time and own.footprint.conflicts_with(entry.footprint):
+                entry.rank = entry.first_rank = 0
 
     def _is_unlocked(self, entry: QueueEntry) -> bool:
         """Return whether no lock conflicts with the keys of `entry`."""
@@ -308,7 +325,7 @@ class LockQueue:
         ahead = self._ahead(footprint, self._entry_of(submission, footprint), log_time)
         if submission.HasField("prepare"):
             return any(
-                (entry.is_reservation or entry.blocks_locks)
+                (entry.is_reservation or entry.blocks_locks or submission.may_reserve)
                 and footprint.conflicts_with(entry.footprint)
                 for entry in ahead
             )
@@ -340,7 +357,8 @@ class LockQueue:
         # all other entries, or it could deadlock with the holder of a reservation.
         if footprint.is_backup:
             return
-        rank = own.rank if own is not None and own.rank else self._last_position + 1
+        own_rank = 0 if own is None else own.rank or own.first_rank
+        rank = own_rank or self._last_position + 1
         for entry in self._candidates(footprint):
             is_earlier = entry.rank < rank or entry.footprint.is_backup
             if entry.rank and is_earlier and log_time <= entry.until:

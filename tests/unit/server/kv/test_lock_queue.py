@@ -280,6 +280,33 @@ def test_reservation_waits_for_commands_admitted_during_the_turn_of_a_waiter(par
     assert not partition.reserve("b", part, last_index=applied + 5)
 
 
+def test_inactive_reservation_is_granted_after_the_earlier_waiters_only(partition):
+    part = partition.updates(b"k")
+    partition.reserve("a", part)
+    assert partition.code(put(b"k")) == LOCKED
+    partition.reserve("a", part, hold_ms=0)
+    assert partition.reserve("b", part, activate=False) == LOCKED
+    assert not partition.code(put(b"k"))
+    assert not partition.code(prepare("reader", partition.reads(b"k")))
+    assert partition.code(put(b"k")) == LOCKED
+    assert not partition.reserve("b", part, activate=False)
+
+
+def test_prepared_waiter_keeps_its_turn_while_it_decides_and_reads_again(partition):
+    part = partition.updates(b"k")
+    partition.reserve("a", part)
+    assert partition.code(prepare("old 1", part)) == LOCKED
+    partition.reserve("a", part, hold_ms=0)
+    partition.stamp += 400
+    assert not partition.code(prepare("old 2", part))
+    partition.do(Submission(finish=wire.Finish(transaction=identity("old 2"))))
+    partition.stamp += 1000
+    newcomer = prepare("newcomer", part)
+    newcomer.may_reserve = True
+    assert partition.code(newcomer) == LOCKED
+    assert not partition.code(prepare("old 3", part))
+
+
 def test_renewal_of_lost_reservation_is_rejected(partition):
     part = partition.updates(b"k")
     partition.reserve("a", part)
