@@ -120,7 +120,9 @@ class Simulation:
         if self not in OPEN:
             return
         OPEN.remove(self)
-        stuck = [process.name for process in self.cluster.processes if not process.cancel_tasks()]
+        servers = self.cluster.grpc_servers or []
+        processes = [*self.cluster.processes, *(one.process for one in servers)]
+        stuck = [process.name for process in processes if not process.cancel_tasks()]
         require(not stuck, f"the tasks of {stuck} keep running after repeated cancellation")
 
     def settle(self) -> None:

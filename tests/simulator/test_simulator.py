@@ -11,6 +11,7 @@ import pytest
 
 from tests.simulator.__main__ import main
 from tests.simulator.options import draw_options
+from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.selection import selected
 from tests.simulator.simulation import Simulation, replay_command, report_on, run_seed
 from tests.simulator.workers import Outcome, run_one, usable_cores, workers
@@ -49,13 +50,25 @@ def test_a_seed_gives_the_same_run_twice() -> None:
     assert first.trace.hash() != run_seed(12).trace.hash()
 
 
+@pytest.mark.parametrize(
+    "seed", [13, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (4, 6, 11, 20))]
+)
+def test_grpc_seed_violates_no_invariant(seed: int) -> None:
+    report = run_scenario("grpc", seed)
+    assert not report.failure, f"{report.details}\nreplay: {replay_command(seed, scenario='grpc')}"
+    assert report.operations > 10
+
+
 @pytest.mark.slow
-def test_a_seed_gives_the_same_run_in_every_process() -> None:
+@pytest.mark.parametrize(
+    "arguments", [("--seed", "7"), ("--scenario", "grpc", "--seed", "6")], ids=["library", "grpc"]
+)
+def test_a_seed_gives_the_same_run_in_every_process(arguments: tuple[str, ...]) -> None:
     """A run must not depend on set order or hash randomization."""
 
     def run(hash_seed: str) -> str:
         done = subprocess.run(
-            [sys.executable, "-m", "tests.simulator", "--seed", "7"],
+            [sys.executable, "-m", "tests.simulator", *arguments],
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
             cwd=Path(__file__).parents[2],
             capture_output=True,

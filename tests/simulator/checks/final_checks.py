@@ -8,6 +8,8 @@ have received all events (``watch_delivery.py``). If the log does not explain th
 search in ``linearizability.py`` provides a second, clearer diagnosis.
 """
 
+from collections.abc import Sequence
+
 from kvorum_server.types import GroupId
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.checks.freshness import check_freshness
@@ -49,6 +51,11 @@ def check_run(cluster: Cluster) -> None:
     check_lease_durations(replayed.clock.lives, cluster.times, **clocks)
     watch_logs = [watch_log for watcher in cluster.watchers for watch_log in watcher.watch_logs]
     check_watch_delivery(watch_logs, replayed.events, replayed.model.compacted_revision)
+    check_linearizable(history, replayed, cluster)
+
+
+def check_linearizable(history: Sequence[Call], replayed: Replay, cluster: Cluster) -> None:
+    """Raise Violation unless the replayed log of a group explains its client history."""
     try:
         check_against_log(history, replayed)
     except Violation as violation:

@@ -133,6 +133,7 @@ class Process:
         generator: random.Random,
         think_mean: int,
         clock_rate: float = 1.0,
+        first_stream: int = 1,
     ) -> None:
         self.endpoint = endpoint
         self.nodes = nodes
@@ -154,7 +155,7 @@ class Process:
         self._trace = trace
         self._think_mean = think_mean
         self._streams: dict[int, Stream] = {}
-        self._last_stream = 0
+        self._last_stream = first_stream - 1
         self._main: asyncio.Task[None] | None = None
         self.acts = 0
         """The number of workload steps in progress."""
@@ -335,7 +336,8 @@ class Process:
         deliver: Callable[[bytes], None],
         broken: Callable[[str], None],
         *,
-        watches: bool,
+        watches: bool = False,
+        is_http2: bool = False,
     ) -> Stream:
         """Open a stream to a node. A dead process gets a broken stream."""
         self._last_stream += 1
@@ -352,6 +354,7 @@ class Process:
             deliver=deliver,
             broken=lost,
             watches=watches,
+            is_http2=is_http2,
             is_open=self.alive,
         )
         if self.alive:

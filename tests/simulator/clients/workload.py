@@ -60,6 +60,8 @@ class Workload:
     options: Options
     generator: random.Random
     lease_generator: random.Random
+    prefix: bytes = b""
+    """The start of every key, which may select a partition."""
     written: int = 0
     granted: int = 0
     newest_revision: int = 1
@@ -100,8 +102,11 @@ class Workload:
         if not self.options.ranges or self.generator.random() < 0.6:
             return Get(self._key(), revision)
         if self.generator.random() < 0.5:
-            return Scan(RANGE_START, RANGE_END, revision)
+            return self._scan_all(revision)
         return Scan(*self._range(), revision)
+
+    def _scan_all(self, revision: int = 0) -> Scan:
+        return Scan(self.prefix + RANGE_START, self.prefix + RANGE_END, revision)
 
     def _old_revision(self) -> int:
         """Return a revision that is usually recent and sometimes in the future."""
@@ -161,10 +166,10 @@ class Workload:
         return Transaction(((put.key, None),), (put,), ())
 
     def _key(self) -> bytes:
-        return b"key%d" % self.generator.randrange(self.options.keys)
+        return self.prefix + b"key%d" % self.generator.randrange(self.options.keys)
 
     def _keys(self) -> list[bytes]:
-        keys = [b"key%d" % number for number in range(self.options.keys)]
+        keys = [self.prefix + b"key%d" % number for number in range(self.options.keys)]
         self.generator.shuffle(keys)
         return keys
 
@@ -211,7 +216,7 @@ class Workload:
     def _transfer(self) -> Transaction:
         """Return a transaction that scans, and writes two keys or deletes a third if it exists."""
         keys = self._keys()
-        everything = Scan(RANGE_START, RANGE_END)
+        everything = self._scan_all()
         writes = tuple(Put(key, self._value()) for key in keys[:2])
         return Transaction(
             ((keys[-1], None),), (everything, *writes), (Delete(keys[-1]), everything)
@@ -224,7 +229,7 @@ class Workload:
         middle = len(parts) // 2
         inner = Transaction(
             (self._condition(keys[0]),),
-            (*parts[:middle], Scan(RANGE_START, RANGE_END)),
+            (*parts[:middle], self._scan_all()),
             tuple(self._part(key) for key in keys[:middle]),
         )
         return Transaction((self._condition(keys[-1]),), (*parts[middle:], inner), (inner,))

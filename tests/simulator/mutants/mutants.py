@@ -16,6 +16,7 @@ import pytest
 from tests.simulator import profiles
 from tests.simulator.mutants import consensus as agreement
 from tests.simulator.mutants import (
+    gateway,
     leases,
     membership,
     paxos,
@@ -333,6 +334,41 @@ MUTANTS = (
         profiles.slow_decisions,
         hint=2,
         scenario="accounts",
+    ),
+    # The gRPC gateway
+    Mutant(
+        gateway.retry_grpc_write_without_session,
+        "Raft thesis, 6.3",
+        profiles.quick_successions,
+        hint=2,
+        scenario="grpc",
+    ),
+    Mutant(
+        gateway.report_unknown_outcome_as_unavailable,
+        "design: the gRPC server",
+        profiles.slow_commit_points,
+        hint=3,
+        scenario="grpc",
+    ),
+    Mutant(
+        gateway.serve_grpc_get_as_stale,
+        "etcd#741",
+        profiles.isolated_leaders,
+        hint=3,
+        scenario="grpc",
+    ),
+    Mutant(
+        gateway.repeat_events_after_reattach,
+        "design: the gRPC server",
+        profiles.working_cluster,
+        hint=3,
+        scenario="grpc",
+    ),
+    Mutant(
+        gateway.keep_share_of_failed_call,
+        "design: the gRPC server",
+        profiles.working_cluster,
+        scenario="grpc",
     ),
     # Starvation
     Mutant(

@@ -10,6 +10,7 @@ from tests.simulator.scenarios.counters import Counters
 from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
 from tests.simulator.scenarios.gathering import Gathering
+from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
 from tests.simulator.scenarios.locking import Locking
 from tests.simulator.scenarios.meeting import Meeting
@@ -28,6 +29,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "counting": Counting,
     "double barrier": Meeting,
     "election": Electing,
+    "grpc": GrpcCalls,
     "lists": Listing,
     "lock": Locking,
     "news": Publishing,

@@ -33,6 +33,7 @@ from tests.simulator.clients.watcher import Watcher
 from tests.simulator.clients.workload import Workload
 from tests.simulator.options import Options
 from tests.simulator.world.frames import Frame
+from tests.simulator.world.grpc_server import GrpcServer
 from tests.simulator.world.network import Network
 from tests.simulator.world.node import PORT, Node
 from tests.simulator.world.peer_links import PeerLinks
@@ -77,6 +78,8 @@ class Cluster:
         """Called when a process has exited and may be restarted."""
         self.on_members: Callable[[], None] = lambda: None
         """Called when a node has become a member or has learned of its removal."""
+        self.grpc_servers: list[GrpcServer] | None = None
+        """The gRPC servers of all past and present processes; None if nodes serve no gRPC."""
         self.leaving: set[NodeId] = set()
         """The nodes whose removal was requested, which may take effect at any time."""
         self.coming: set[NodeId] = set()
@@ -390,6 +393,9 @@ class Cluster:
             self._configurations[node.number, group] = replica.consensus.configuration
         if not node.is_copy:
             self.checkers.started(node.name, node.recovered)
+        if self.grpc_servers is not None:
+            node.grpc = GrpcServer(node.core, self._world, number=node.number, life=node.life)
+            self.grpc_servers.append(node.grpc)
 
     def turned(self, node: Node, effects: Effects) -> None:
         """See ``Observer``."""

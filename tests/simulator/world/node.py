@@ -33,6 +33,7 @@ from tests.simulator.world.client_links import ClientLinks
 from tests.simulator.world.disk import Killed, SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 from tests.simulator.world.frames import ClientBytes
+from tests.simulator.world.grpc_server import GrpcServer
 from tests.simulator.world.scheduler import MILLISECOND, SECOND, Action
 from tests.simulator.world.streams import send_reset
 from tests.simulator.world.world import Ambush, World
@@ -101,6 +102,8 @@ class Node:
         self._deferred: deque[Action] = deque()
         self._busy_until = 0
         self.clients: ClientLinks | None = None
+        self.grpc: GrpcServer | None = None
+        """The gRPC server of the running process, in runs that have gRPC clients."""
 
     # --- Lifecycle ---
 
@@ -276,6 +279,9 @@ class Node:
         if self.clients is not None:
             self.clients.stop()
         self.clients = None
+        if self.grpc is not None:
+            self.grpc.kill()
+        self.grpc = None
         if power_loss:
             self.disk.crash()
         self.engine.crash()
@@ -283,7 +289,10 @@ class Node:
     def _guard(self, step: Action) -> None:
         """Run a step, and end the process on any error that would end a real one."""
         try:
-            step()
+            if self.grpc is None:
+                step()
+            else:
+                self.grpc.process.loop.run_inside(step)  # a turn calls the gateway's watches
         except Killed as killed:
             self.world.trace.note(self.name, f"{killed} in the middle of a step")
             self._end(power_loss=killed.power_loss)
@@ -320,11 +329,15 @@ class Node:
         assert self.alive
         self.world.trace.note(self.name, "pause")
         self.paused = True
+        if self.grpc is not None:
+            self.grpc.process.loop.pause()
 
     def resume(self) -> None:
         """Resume the process, like SIGCONT, and run the deferred actions."""
         self.world.trace.note(self.name, "resume")
         self.paused = False
+        if self.grpc is not None:
+            self.grpc.process.loop.resume()
         while self._deferred:
             self._guard(self._deferred.popleft())
 
@@ -332,6 +345,8 @@ class Node:
         """Start a graceful shutdown, like SIGTERM. The nemesis decides when the process exits."""
         self.world.trace.note(self.name, "stopping")
         self.stopping = True
+        if self.grpc is not None:
+            self.grpc.begin_shutdown()
         self.core.stop()
 
     def later(self, delay: int, action: Action) -> None:
@@ -499,5 +514,5 @@ class Node:
             send_reset(
                 frame, lambda response: self.world.network.send(self.number, client, response)
             )
-        else:
+        elif self.grpc is None or not self.grpc.receive(client, frame):
             self.clients.receive(client, frame)

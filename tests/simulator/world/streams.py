@@ -38,6 +38,8 @@ class StreamFrame:
     """Whether the stream is a KV.Watch call instead of a KV.Session call."""
     accepted_at: int = 0
     """The time that identifies the accepting end, or 0 if the opener does not know it yet."""
+    is_http2: bool = False
+    """Whether the data is a part of an HTTP/2 connection instead of a whole message."""
 
 
 @dataclass(slots=True)
@@ -53,6 +55,7 @@ class Stream:
     """Called when the other side has acknowledged frames."""
     watches: bool = False
     accepted_at: int = 0
+    is_http2: bool = False
     received: int = 0
     is_open: bool = True
     _sent: int = 0
@@ -112,7 +115,14 @@ class Stream:
     def _transmit(self, number: int, data: bytes = b"", *, reset: bool = False) -> None:
         self.transmit(
             StreamFrame(
-                self.number, number, self.received, data, reset, self.watches, self.accepted_at
+                self.number,
+                number,
+                self.received,
+                data,
+                reset,
+                self.watches,
+                self.accepted_at,
+                self.is_http2,
             )
         )
 

@@ -126,6 +126,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._deaf = True
         self.resume()
 
+    def run_inside(self, action: Callable[[], None]) -> None:
+        """Run `action` now, with this loop as the running loop."""
+        outer = asyncio._get_running_loop()
+        asyncio._set_running_loop(self)
+        try:
+            action()
+        finally:
+            asyncio._set_running_loop(outer)
+            self._plan()
+
     def is_running(self) -> bool:
         """Return whether a pass is in progress."""
         return asyncio._get_running_loop() is self

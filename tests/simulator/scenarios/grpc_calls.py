@@ -1,0 +1,213 @@
+"""A scenario of gRPC clients that call any node through its HTTP/2 server and gateway.
+
+Processes send bursts of unary calls with deadlines, cancellations and request ids. Some watch while
+they write, and read slowly. At the end, each partition's history must be linearizable, every watch
+must have received each event once and in order, and all budgets and limits must be back at zero.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable
+from dataclasses import replace
+
+from kvorum._client import AsyncClient
+from kvorum._core.routing import RoutingTable
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.types import GroupId
+from tests.simulator.checks.checkers import require
+from tests.simulator.checks.final_checks import check_linearizable, replay_all
+from tests.simulator.checks.freshness import check_freshness
+from tests.simulator.checks.linearizability import Call, mutates
+from tests.simulator.checks.operations import Decided
+from tests.simulator.checks.replay import Applied
+from tests.simulator.checks.traits import revision_of
+from tests.simulator.checks.watch_delivery import check_watch_delivery
+from tests.simulator.clients.grpc_requests import UNARY_OPERATIONS
+from tests.simulator.clients.grpc_user import GrpcUser, History
+from tests.simulator.clients.grpc_watch import GrpcWatch
+from tests.simulator.clients.process import Process
+from tests.simulator.clients.workload import Workload
+from tests.simulator.scenarios.run import ScenarioRun
+from tests.simulator.world.scheduler import SECOND
+
+PREFIXES = (b"{a}/", b"{b}/", b"{c}/")
+"""The keys of one prefix are in the same partition, so that a txn can use several."""
+RANGES = ((b"{", b"|"), (b"{", b"|"), (b"{a}/", b"{a}0"), (b"{b}/key0", b""))
+"""The watched ranges: all keys, one partition, and one key."""
+
+WATCH_CHANCE = 0.2
+BURST_CALLS_MAX = 6
+BURSTS_PER_WATCH_MAX = 5
+READ_PAUSES_SECONDS = (0.0, 0.0, 0.05, 0.3)
+CATCH_UP_SECONDS = 2.0
+"""How long a workload step waits for its watch."""
+POLL_SECONDS = 0.05
+
+
+class GrpcCalls:
+    """The gRPC scenario."""
+
+    def __init__(self, run: ScenarioRun) -> None:
+        self._generator = generator = run.generator
+        self._setup = run.setup
+        self._cluster = cluster = run.setup.cluster
+        cluster.grpc_servers = []
+        self._settle_seconds = cluster.options.liveness / SECOND / 3
+        """How long each of the three final conditions may take."""
+        options = replace(cluster.options, leases=0.0)
+        self._workloads = [Workload(options, generator, generator, prefix) for prefix in PREFIXES]
+        self._table: RoutingTable | None = None
+        self._users: dict[Process, GrpcUser] = {}
+        self._histories: dict[GroupId, History] = defaultdict(dict)
+        self._acknowledged = dict.fromkeys(cluster.key_groups, 0)
+        """The newest revision of each partition that a linearizable call has returned."""
+        self._watches: list[GrpcWatch] = []
+        self._left: list[GrpcWatch] = []
+        """The watches that are not in use, which any process may resume."""
+
+    def _group_of(self, key: bytes) -> GroupId:
+        assert self._table is not None
+        return self._table.group_of(key)
+
+    def _user(self, process: Process) -> GrpcUser:
+        if process not in self._users:
+            self._users[process] = GrpcUser(process)
+        return self._users[process]
+
+    # --- Workload ---
+
+    async def act(self, kv: AsyncClient, process: Process) -> None:
+        """Send a burst of calls, or several during a watch. `kv` only provides the partitions."""
+        self._table = self._table or await kv._caller.table("act", None)
+        if self._generator.random() < WATCH_CHANCE:
+            await self._watch(self._user(process))
+        elif not await self._burst(self._user(process)):
+            raise TimeoutError("a call failed")
+
+    async def _burst(self, user: GrpcUser) -> bool:
+        """Make concurrent calls, and return whether all succeeded."""
+        count = self._generator.randint(1, BURST_CALLS_MAX)
+        return all(await asyncio.gather(*(self._call(user) for _ in range(count))))
+
+    async def _call(self, user: GrpcUser) -> bool:
+        workload = self._generator.choice(self._workloads)
+        operation, staleness = workload.choose(workload.options.reads)
+        while not isinstance(operation, UNARY_OPERATIONS):
+            operation, staleness = workload.choose(workload.options.reads)
+        group = self._group_of(workload.prefix)
+        outcome = await user.perform(self._histories[group], operation, staleness)
+        if outcome is not None and staleness is None:
+            revision = revision_of(outcome) or 0
+            workload.observe_revision(revision)
+            self._acknowledged[group] = max(self._acknowledged[group], revision)
+        return outcome is not None
+
+    async def _watch(self, user: GrpcUser) -> None:
+        watch, pause = self._take_watch(), self._generator.choice(READ_PAUSES_SECONDS)
+        following = asyncio.create_task(watch.follow(user, self._acknowledged, pause))
+        try:
+            for _ in range(self._generator.randint(1, BURSTS_PER_WATCH_MAX)):
+                await self._burst(user)
+            await self._catch_up(watch, CATCH_UP_SECONDS)
+        finally:
+            self._left.append(watch)
+            _stop(following)
+
+    def _take_watch(self) -> GrpcWatch:
+        """Return an unused watch, or a new one that starts now or in the past."""
+        generator = self._generator
+        self._left = [one for one in self._left if not one.is_compacted]
+        if self._left and generator.random() < 0.6:
+            return self._left.pop(generator.randrange(len(self._left)))
+        start, end = generator.choice(RANGES)
+        wanted = WatchCreate(key=start, range_end=end, previous=generator.random() < 0.5)
+        starts = {}
+        if (start, end) == RANGES[0] and generator.random() < 0.5:
+            newest = self._acknowledged.items()
+            starts = {group: generator.randint(1, revision + 1) for group, revision in newest}
+        self._watches.append(GrpcWatch(wanted, starts, self._group_of))
+        return self._watches[-1]
+
+    async def _catch_up(self, watch: GrpcWatch, seconds: float) -> bool:
+        """Return whether `watch` passes all acknowledged writes within `seconds`."""
+        target = dict(self._acknowledged)
+        return await _wait_until(lambda: watch.has_passed(target), seconds)
+
+    # --- Final checks ---
+
+    async def check(self, kv: AsyncClient) -> None:
+        """Let all watches catch up, then check the nodes' resources and the histories."""
+        await asyncio.gather(*map(self._finish_watch, self._watches))
+        await self._check_resources()
+        for group in self._cluster.key_groups:
+            replayed = replay_all(self._cluster, group)
+            logs = [watch.logs[group] for watch in self._watches if group in watch.logs]
+            check_watch_delivery(logs, replayed.events, replayed.model.compacted_revision)
+            history = list(self._histories[group].values())
+            check_freshness(history, clock_drift=self._cluster.options.clock_drift)
+            replayed.applied = as_seen_by_callers(replayed.applied, history)
+            check_linearizable(history, replayed, self._cluster)
+
+    async def _finish_watch(self, watch: GrpcWatch) -> None:
+        user = self._user(self._setup.processes[-1])
+        following = asyncio.create_task(watch.follow(user, self._acknowledged, 0.0))
+        has_caught_up = await self._catch_up(watch, self._settle_seconds)
+        _stop(following)
+        positions = {group: log.since for group, log in watch.logs.items()}
+        require(has_caught_up, f"a watch is stuck at {positions} of {self._acknowledged}")
+
+    async def _check_resources(self) -> None:
+        """Check the nodes while clients are still connected, because disconnecting hides leaks."""
+        servers = {node.name: node.grpc for node in self._cluster.members if node.grpc is not None}
+
+        def in_use() -> dict[str, dict[str, int]]:
+            return {name: used for name, one in servers.items() if (used := one.resources_in_use())}
+
+        await _wait_until(lambda: not in_use(), self._settle_seconds)
+        require(not in_use(), f"idle nodes still hold resources: {in_use()}")
+        for user in self._users.values():
+            user.disconnect()
+        await _wait_until(
+            lambda: not any(one.connections for one in servers.values()), self._settle_seconds
+        )
+        for name, server in servers.items():
+            require(not server.connections, f"{name} keeps the connections of departed clients")
+        require(not in_use(), f"nodes without connections still hold resources: {in_use()}")
+        for name, server in servers.items():
+            lost = server.process.loop.lost_errors()
+            require(not lost, f"{name} has exceptions that were never retrieved: {lost}")
+
+
+def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Applied]:
+    """Return the commands in the form in which the witness can match them to gRPC calls.
+
+    Callers do not know the gateway's sessions, so commands are matched by their effect. The gateway
+    also completes the truncated reads of a txn, so the model repeats the txn as its caller saw it.
+    """
+    txns = {
+        call.outcome.revision: call.operation
+        for call in history
+        if isinstance(call.outcome, Decided) and mutates(call.outcome)
+    }
+    seen = []
+    for one in applied:
+        ran = txns.get(one.after.revision, one.ran) if mutates(one.outcome) else one.ran
+        after, outcome = one.before.apply(ran)
+        require(after == one.after, f"entry {one.index} applied {one.ran}, but a caller saw {ran}")
+        seen.append(replace(one, session=0, sequence=0, ran=ran, outcome=outcome))
+    return seen
+
+
+def _stop(task: "asyncio.Task[None]") -> None:
+    """Cancel `task`, or raise the exception that has ended it."""
+    if not task.cancel():
+        task.result()
+
+
+async def _wait_until(condition: Callable[[], bool], seconds: float) -> bool:
+    """Return whether `condition` becomes true within `seconds`."""
+    for _ in range(round(seconds / POLL_SECONDS)):
+        if condition():
+            return True
+        await asyncio.sleep(POLL_SECONDS)
+    return condition()

@@ -1,0 +1,169 @@
+"""The product's ``Http2Server`` and ``Gateway`` in one node process, on a virtual event loop.
+
+The loop pauses and dies with the node. The gateway reaches other nodes through the node's own
+network endpoint, so partitions affect forwarded calls too. The listener and TLS are not simulated.
+"""
+
+import asyncio
+import random
+from collections.abc import Callable
+
+from kvorum_server.gateway.gateway import Gateway
+from kvorum_server.node.node_core import NodeCore
+from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.connection import FIRST_REQUEST_SECONDS, Connection
+from kvorum_server.transport.http2.budgets import ReplyBudget
+from kvorum_server.transport.http2.server import Http2Server
+from kvorum_server.transport.http2.task_call import Tasks
+from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
+from tests.simulator.clients.process import Process, ProcessStream
+from tests.simulator.world.client_links import Place
+from tests.simulator.world.frames import ClientBytes
+from tests.simulator.world.streams import Stream, StreamFrame, send_reset
+from tests.simulator.world.transport import SimulatedTransport
+from tests.simulator.world.world import World
+
+STREAMS_PER_LIFE = 10**6
+STREAMS_PER_NODE = 10**12
+"""A gateway's stream numbers identify its process, because nodes both open and accept streams."""
+
+TIGHT_BUDGETS = ((64 << 20, 1), (64 << 20, 300), (16 << 10, 2000))
+"""Reply budgets of a node and of a connection, in bytes, that short replies can exhaust."""
+
+
+class GrpcServer:
+    """The gRPC server of node `number`. `life` distinguishes the node's processes."""
+
+    def __init__(self, core: NodeCore, world: World, *, number: int, life: int) -> None:
+        self._core = core
+        self._world = world
+        self._generator = generator = random.Random(f"{world.seed} gRPC {number} life {life}")
+        self.process = Process(
+            number,
+            self._serve,
+            scheduler=world.scheduler,
+            network=world.network,
+            nodes=world.endpoints,
+            trace=world.trace,
+            generator=generator,
+            think_mean=1,
+            first_stream=number * STREAMS_PER_NODE + life * STREAMS_PER_LIFE,
+        )
+        if budget := generator.choice((None, *TIGHT_BUDGETS)):
+            core.clients.replies = ReplyBudget(bytes_max=budget[0], connection_bytes_max=budget[1])
+        self._unauthenticated = UnauthenticatedConnections(files_max=1 << 16)
+        self._transports: dict[Place, SimulatedTransport] = {}
+        self._stopping = asyncio.Event()
+        self.process.loop.run_inside(self._create_services)
+        self.process.start()
+
+    def _create_services(self) -> None:
+        core = self._core
+        guard = CallGuard(core.manager.access, lambda **_: None)
+        self._tasks = Tasks(self.process.loop.complain)
+        self._gateway = Gateway(
+            core, guard=guard, dial=self._dial, tasks=self._tasks, randomness=self._generator
+        )
+        self._http2 = Http2Server(
+            self._gateway.methods,
+            authorize=guard.refuse,
+            accounts_version=guard.accounts_version,
+            http=asyncio.Protocol,
+            streams_max=core.config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
+            replies=core.clients.replies,
+        )
+
+    # --- Lifecycle ---
+
+    async def _serve(self, process: Process) -> None:
+        await self._stopping.wait()
+        self._http2.begin_shutdown()
+        self._gateway.begin_shutdown()
+
+    def begin_shutdown(self) -> None:
+        """Send GOAWAY and end the watches, as after SIGTERM."""
+        self._stopping.set()
+
+    def kill(self) -> None:
+        """Stop the loop and reset all connections."""
+        self.process.kill()
+        for transport in self._transports.values():
+            transport.stream.close()
+
+    def resources_in_use(self) -> dict[str, int]:
+        """Return the budgets and limits that are not at zero."""
+        limits, replies = self._gateway._limits, self._http2.replies
+        counts = {
+            "request bytes": self._http2.requests.used_bytes,
+            "reply bytes": replies.unsent_bytes,
+            "backlogged connections": replies.backlogged_connections,
+            "calls": limits._calls.requests,
+            "local reads": len(self._gateway._reads._pending),
+            "watches": limits.watches._shares.requests,
+            "users with watches": len(limits.watches._by_user),
+            "subscriptions": len(self._core.watches._subscribers),
+            "tasks": len(self._tasks._running),
+        }
+        return {name: count for name, count in counts.items() if count}
+
+    @property
+    def connections(self) -> int:
+        """The number of connections that the server knows."""
+        return len(self._http2._protocols)
+
+    # --- Connections ---
+
+    async def _dial(self, address: str, method: str, *, token: str) -> ProcessStream:
+        return self.process.connect(address, method)
+
+    def receive(self, source: int, frame: ClientBytes) -> bool:
+        """Handle a frame. Return False if it belongs to neither the server nor the gateway."""
+        if not isinstance(frame, StreamFrame):
+            return False
+        place = (source, frame.stream)
+        if frame.stream // STREAMS_PER_NODE == self.process.endpoint:
+            self.process.receive(source, frame)
+        elif place in self._transports and self._transports[place].stream.is_open:
+            self._transports[place].stream.receive(frame)
+        elif not frame.is_http2:
+            return False
+        elif frame.number == 1 and not frame.accepted_at and place not in self._transports:
+            self._accept(place).stream.receive(frame)
+        else:
+            send_reset(frame, lambda response: self._send(source, response))
+        return True
+
+    def _send(self, client: int, frame: StreamFrame) -> None:
+        self._world.network.send(self.process.endpoint, client, frame)
+
+    def _accept(self, place: Place) -> SimulatedTransport:
+        client, number = place
+
+        def open_stream(deliver: Callable[[bytes], None], broken: Callable[[str], None]) -> Stream:
+            return Stream(
+                number=number,
+                scheduler=self._world.scheduler,
+                transmit=lambda frame: self._send(client, frame),
+                deliver=deliver,
+                broken=broken,
+                accepted_at=self._world.scheduler.now,
+                is_http2=True,
+            )
+
+        def serve() -> None:
+            connection = Connection(
+                (f"10.0.{client >> 8}.{client & 255}", number),
+                strangers=self._unauthenticated,
+                admission=TlsPolicy(),
+                drop=transport.abort,
+            )
+            connection.allow(FIRST_REQUEST_SECONDS)
+            protocol = self._http2.serve(connection, transport, b"")
+            protocol.lost.add_done_callback(lambda _: connection.ended())
+
+        loop = self.process.loop
+        transport = self._transports[place] = SimulatedTransport(loop, self._generator, open_stream)
+        loop.call_soon(serve)
+        return transport
