@@ -7,7 +7,7 @@ directly, for example to report status.
 The classes that every request creates are not frozen, because frozen dataclasses are slow to build.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from kvorum_proto.command_pb2 import Error, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
@@ -210,18 +210,24 @@ class Reply:
     revision: int
 
 
-@dataclass(frozen=True, slots=True)
 class Watched:
     """The events, progress notifications and errors to send to one connection's watches."""
 
-    connection: int
-    events: list[tuple[int, bytes]] = field(default_factory=list)
-    """Pairs of watch id and encoded WatchEvents (without the id), in log order."""
-    progress: dict[GroupId, tuple[int, int]] = field(default_factory=dict)
-    """Per group: the revision up to which all of the connection's watches have received every
-    event, and the id of the newest of those watches.
-    """
-    ended: list[tuple[int, Error]] = field(default_factory=list)
+    def __init__(
+        self,
+        connection: int,
+        events: list[tuple[int, bytes]] | None = None,
+        progress: dict[GroupId, tuple[int, int]] | None = None,
+        ended: list[tuple[int, Error]] | None = None,
+    ) -> None:
+        self.connection = connection
+        self.events = events or []
+        """Pairs of watch id and encoded WatchEvents (without the id), in log order."""
+        self.progress = progress or {}
+        """Per group: the revision up to which all of the connection's watches have received every
+        event, and the id of the newest of those watches.
+        """
+        self.ended = ended or []
 
 
 @dataclass(frozen=True, slots=True)

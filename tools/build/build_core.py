@@ -44,6 +44,7 @@ MODULES = (
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
     *("gateway/direct_calls", "gateway/limits", "gateway/local_reads", "gateway/requests"),
+    *("gateway/subscription", "gateway/watch_call"),
 )
 
 MYPY_OPTIONS = ("--ignore-missing-imports",)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvorum import AsyncClient, Conflict
-from kvorum._transactions.early_locks import early_locks, unjudged_part
+from kvorum._transactions.early_locks import early_locks, unvalidated_part
 from kvorum._transactions.transactions import LATE_READS_MAX, Transaction
 from kvorum_proto.command_pb2 import KeyRead, RangeRead, TransactionPart
 from tests.simulator.clients.process import Process
@@ -103,6 +103,6 @@ def test_early_locks_accept_any_revision() -> None:
         reads=[KeyRead(key=b"a", mod_revision=7), KeyRead(key=b"b")],
         scans=[RangeRead(key=b"c", range_end=b"d", revision=9, count=3)],
     )
-    found = [(scan.key, scan.range_end, scan.count) for scan in unjudged_part(part).scans]
+    found = [(scan.key, scan.range_end, scan.count) for scan in unvalidated_part(part).scans]
     assert found == [(b"a", b"a\x00", 1), (b"b", b"b\x00", 0), (b"c", b"d", 3)]
-    assert not unjudged_part(part).reads
+    assert not unvalidated_part(part).reads
