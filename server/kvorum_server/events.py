@@ -131,7 +131,7 @@ class Flushed:
 
 @dataclass(frozen=True, slots=True)
 class Bootstrapped:
-    """The bootstrap record of the cluster has arrived on this fresh node."""
+    """This node, which has no data yet, has received the new cluster's initial configuration."""
 
     bootstrap: Bootstrap
 
@@ -150,7 +150,7 @@ class JoinRequested:
 
 @dataclass(frozen=True, slots=True)
 class TransferRequested:
-    """An operator requests a leader transfer. ``target`` None = the most up-to-date voter."""
+    """An operator requests a leader transfer to ``target`` (None: the most up-to-date voter)."""
 
     group: GroupId
     target: NodeId | None

@@ -56,7 +56,7 @@ class InitialCluster:
 
     @property
     def text(self) -> str:
-        """The canonical form. Nodes bootstrap the same cluster only if this string is equal."""
+        """The members as ``name=address,...``. It must be equal on all nodes of a new cluster."""
         return ",".join(f"{name}={address}" for name, address in self.members)
 
     @property
@@ -66,7 +66,7 @@ class InitialCluster:
 
     @property
     def bootstrapper(self) -> str:
-        """Name of the node that writes the bootstrap record once all others have reported."""
+        """The name of the first node, which creates the cluster once all others report in."""
         return self.members[0][0]
 
     @property

@@ -106,7 +106,7 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` that must wait for an earlier blocked request.
+        """Return the indexes of the `submissions` whose keys an earlier request is waiting for.
 
         The result depends on the leader's memory, so ``apply`` must never use it.
         """

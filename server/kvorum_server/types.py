@@ -184,7 +184,7 @@ class Configuration:
 
     @classmethod
     def from_proto(cls, proto: peer_pb2.Configuration) -> "Configuration":
-        """Convert from the protobuf message."""
+        """Return the Configuration that the protobuf message `proto` encodes."""
         return cls(
             tuple(proto.voters),
             tuple(proto.outgoing),

@@ -246,7 +246,10 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace the tables, unless auth is enabled and no administrator would remain."""
+        """Replace all users and roles.
+
+        Raises CatalogRejection if auth is enabled and no administrator would remain.
+        """
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(
                 "nobody would be left who may change users; give another one the capability "

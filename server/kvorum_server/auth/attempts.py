@@ -44,7 +44,7 @@ class Attempts:
 
 
 def source_of(address: str) -> str:
-    """Return the key under which the failures of an address are counted.
+    """Return the key for counting failed logins: the IPv4 address, or the IPv6 /64 prefix.
 
     >>> source_of("192.0.2.77"), source_of("::ffff:192.0.2.77"), source_of("2001:db8:0:1234::1")
     ('192.0.2.77', '192.0.2.77', '2001:0db8:0000:1234')

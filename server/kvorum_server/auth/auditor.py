@@ -145,7 +145,7 @@ def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _recipe_of(key: bytes, end: bytes) -> str:
-    """Return the kind and name of the lock, queue or similar that owns a key, or ``""``.
+    """Return the kind and name of the lock, queue or similar stored at `key`, or ``""``.
 
     >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
     ('lock nightly', '')
@@ -232,7 +232,10 @@ def _transaction_details(step: Submission, result: Result | None) -> dict[str, o
 def _key_details(
     writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]
 ) -> dict[str, object]:
-    """Return the first keys of a command, audited keys first, and the number omitted."""
+    """Return the audit record fields that list a command's written keys, up to ``KEYS_MAX``.
+
+    Keys under the audited `prefixes` come first. ``more_keys`` is the number of omitted keys.
+    """
     ordered = sorted(writes, key=lambda write: (not _overlaps(write[0], write[1], prefixes), write))
     keys = list(dict.fromkeys(key for key, _ in ordered))
     about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}

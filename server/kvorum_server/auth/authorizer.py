@@ -52,7 +52,10 @@ class Authorizer:
         self._keys_of_lease = keys_of_lease
 
     def mask_forbidden_leases(self, submission: Submission) -> bool:
-        """Replace leases that the user may not renew with 0; return whether any was replaced."""
+        """In a keep-alive, set each lease id that the user may not renew to 0.
+
+        Return whether any id was changed.
+        """
         leases = submission.lease_keep_alive.leases
         kept = [
             lease if may_renew(self._permissions, lease, self._keys_of_lease) else 0
@@ -72,7 +75,10 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Store this user's session and lease limits in a command; return whether it changed."""
+        """Attach this user's session or lease limit to a command that may create one.
+
+        Return whether the command was changed.
+        """
         config, is_administrator = self._config, self._permissions.is_administrator
         had_limits = submission.HasField("limits")
         if had_limits:
@@ -98,7 +104,10 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Return a placeholder session if a read-only user asks to open one; otherwise None."""
+        """Return the encoded reply if a read-only user opens a session; otherwise None.
+
+        The reply contains a placeholder session id, because such a user needs no stored session.
+        """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
         result = Result()

@@ -235,7 +235,10 @@ def _no_lease_keys(_: int) -> Iterable[bytes]:
 
 
 def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseKeys) -> bool:
-    """Return whether `may` allows every key of a lease, without revealing which key fails."""
+    """Return whether the permission check `may` passes for every key attached to `lease`.
+
+    The result does not reveal which key fails.
+    """
     return may(*EVERYTHING) or all(may(key, b"") for key in lease_keys(lease))
 
 

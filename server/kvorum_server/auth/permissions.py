@@ -72,7 +72,7 @@ class Permissions:
 
     @property
     def needs_session(self) -> bool:
-        """Whether the user may send commands to a partition that must not be applied twice."""
+        """Whether the user may send non-idempotent commands, which a session must deduplicate."""
         return bool(self.writes) or self.may("members") or self.may("backup")
 
 

@@ -36,7 +36,10 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split the key of a lock, queue or similar into kind, name and suffix; else return empties."""
+    """Split the key of a lock, queue or similar into (kind, name, suffix).
+
+    For any other key, all three are empty.
+    """
     parts = key.split(b"\x00", 3)
     if len(parts) < 4 or parts[0]:
         return b"", b"", b""
@@ -44,7 +47,7 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return the name of a lock, queue or similar without the braces that the client added.
+    """Return the name of a lock, queue or similar without its ``{}`` partitioning tag braces.
 
     No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
     from ``a}x`` or from itself, and is returned unchanged.

@@ -61,7 +61,7 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
 
 
 def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
-    """Return the log time at which a valid token expires. Raise InvalidToken."""
+    """Return the log time at which `token` expires. Raise InvalidToken if it is invalid."""
     return _verify(accounts, token, log_time)[2]
 
 

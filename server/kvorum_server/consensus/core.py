@@ -340,8 +340,9 @@ class ConsensusCore:
         return True
 
     def lose_state(self) -> None:
-        """Mark the state as lost or corrupt. Sets ``rebuilding`` until ``rebuild``
-        or ``install``.
+        """Mark the state machine's data as lost or corrupt, and stop leading or campaigning.
+
+        ``rebuilding`` stays set until ``rebuild`` or ``install`` is called.
         """
         self.rebuilding = True
         self.step_down()
@@ -451,7 +452,9 @@ class ConsensusCore:
 
     @property
     def log_is_overlong(self) -> bool:
-        """Whether the log must be applied, checkpointed and compacted before it grows further.
+        """Whether the committed entries in memory are so large that the log must be compacted.
+
+        They must be applied and checkpointed first, and the log must not grow until then.
 
         Uncommitted entries do not count, because committing them may require further entries.
         """
@@ -468,7 +471,7 @@ class ConsensusCore:
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the replicas that have a state to serve from.
+        """Return the replicas whose state machine is intact, and not awaiting a rebuild.
 
         A leader returns those that reported a state in its term. Other roles lack this information
         and return all replicas.
@@ -553,11 +556,11 @@ class ConsensusCore:
         self.commit = index
 
     def may_campaign(self) -> bool:
-        """Return whether this replica has both a vote and a state, and so may start an election."""
+        """Return whether this replica may start an election: it is a voter and not rebuilding."""
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:
-        """Return whether this replica is an incoming or outgoing voter.
+        """Return whether this replica is a voter, in the old or the new configuration.
 
         A removed voter counts until it knows that its removal is committed. If only its log has
         that entry, no other replica can win (thesis 4.2.2). Its own vote is not counted then.

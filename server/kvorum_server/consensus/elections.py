@@ -41,7 +41,7 @@ class Elections(Protocol):
         ...
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether a voter with `log` may vote for the candidate."""
+        """Return whether the candidate's log is complete enough for a voter that has `log`."""
         ...
 
     def vote(self, log: Log, term: int) -> VoteResponse:
@@ -143,7 +143,7 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether to restart this replica's pre-vote because the sender may now grant it.
+        """Return whether to restart this replica's pre-vote, as a rival may now grant it.
 
         The sender lost the leader later than this replica did, and cannot win itself. It rejected
         the first pre-vote because it still had a live leader, so without a restart both would wait
@@ -159,7 +159,7 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this rebuilding replica should campaign to pass its log on to `source`.
+        """Return whether to campaign despite a lost state, in order to send the log to `source`.
 
         That is the case if `source` is a voter that cannot win because its log is behind, and this
         log still has the entries that it lacks.

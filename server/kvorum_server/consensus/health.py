@@ -54,7 +54,7 @@ class ReplicaHealth:
         )
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the replicas, including this one, that are known to have a state."""
+        """Return the replicas, including this one, whose state machine is known to be intact."""
         reported = {
             replica for replica, progress in self._followers.items() if progress.rebuilding is False
         }

@@ -153,7 +153,7 @@ class Leader:
         return all(progress.matched == last for progress in self.followers.values())
 
     def _finds_successor(self) -> bool:
-        """Transfer leadership to the most up-to-date voter that has a state.
+        """Transfer leadership to the most up-to-date voter whose state machine is intact.
 
         Called while this leader has no state. Return False if no successor was found in time.
         """
@@ -225,7 +225,7 @@ class Leader:
         return True
 
     def has_state_again(self) -> None:
-        """Resume probing the followers that needed a snapshot while this leader had no state."""
+        """Resume probing the followers that need a snapshot, once this leader is rebuilt."""
         for replica in self.followers:
             self.snapshot_failed(replica)
 
@@ -235,7 +235,10 @@ class Leader:
             self._hand_over(self.followers[self.transferee])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """Probe `target` at the end of the log. A rejection reveals its actual position."""
+        """After a failed snapshot transfer, send `target` a probe for the leader's last index.
+
+        If the follower rejects the probe, its response reveals where its log ends.
+        """
         progress = self.followers.get(target)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.become_probe(self.core.log.last_index + 1)
@@ -464,7 +467,7 @@ class Leader:
     # --- Read rounds ---
 
     def _start_freshness_round(self) -> None:
-        """Start a read-index round without reads, so that followers can bound their staleness.
+        """Start a read-index round with no reads, which tells followers how current their state is.
 
         This is needed only if a follower has reported a clock value that no round has confirmed
         yet.
@@ -556,7 +559,9 @@ class Leader:
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
-        """Send TimeoutNow once the transferee has the whole log. Repeated in case it is lost.
+        """Send TimeoutNow to the target of a leader transfer once it has the whole log.
+
+        The message is sent repeatedly, because it may be lost.
 
         If the leader can apply entries, it applies all of them first, because clients get an
         unknown outcome for commands that are unapplied when the term ends.

@@ -121,7 +121,7 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the start of the log as snapshot metadata."""
+        """Return the index, term, log time and configuration that precede the first entry."""
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )
@@ -163,7 +163,9 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """Return the last position up to `index` whose term is at most `term`.
+        """Return the (index, term) of the last entry that may match another replica's log.
+
+        That is the last position up to `index` whose term is at most `term`.
 
         Another log that has `term` at `index`, or ends there, cannot match at any later position,
         because terms never decrease along a log. One response thus skips all entries of the

@@ -41,7 +41,7 @@ class Paxos:
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return the smallest term above `term` that belongs to `replica`.
+        """Return the next term after `term` that `replica` may use. No two replicas share a term.
 
         >>> paxos = Paxos()
         >>> paxos.next_term(0, 2), paxos.next_term(2, 3), paxos.next_term(3, 2)
@@ -52,7 +52,7 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return `commit`: the candidate's log is complete up to that index."""
+        """Return `commit`, which tells voters up to where the candidate's log is complete."""
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
@@ -65,7 +65,7 @@ class Paxos:
         return is_complete or request.commit >= log.start_index
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a promise not to accept older terms, with the voter's last log position."""
+        """Return a granted vote (a Paxos promise) with the voter's last log index and term."""
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
@@ -132,12 +132,12 @@ class LogRecovery(Candidate):
         return False
 
     def request_entries(self, index: int, term: int) -> None:
-        """Request the entries after the last position up to `index` where the logs may match."""
+        """Request the voter's entries after (`index`, `term`), the last possible log match."""
         self._requested = (index, term)
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Merge the voter's entries, and become the leader once the last one is durable."""
+        """Handle a vote or the fetched log entries. Become the leader once all are durable."""
         match message:
             case LogResponse() if source == self._voter:
                 self._take_over(message)
@@ -172,7 +172,10 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Finish recovery. The replica's own vote has arrived, so the recovered log is durable."""
+        """Finish log recovery: become the leader if the votes still form a quorum.
+
+        The replica's own vote has arrived, so the recovered log is durable.
+        """
         core = self.core
         own = self.votes[core.replica]
         complete = (own.last_term, own.last_index) >= self._end

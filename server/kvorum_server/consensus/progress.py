@@ -29,7 +29,7 @@ class ProgressState(enum.Enum):
 
 @dataclass(slots=True)
 class Progress:
-    """The state of one follower during the leader's term.
+    """The leader's record of one follower's replication progress in the current term.
 
     ``matched`` is the index up to which the follower has confirmed, in this term, that its log is
     durable and matches the leader's. It never decreases, even if messages are lost, duplicated or

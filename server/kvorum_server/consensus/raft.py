@@ -23,7 +23,7 @@ class Raft:
         return term + 1
 
     def commit_to_send(self, commit: int) -> int:
-        """Return 0, because voters only compare last log positions."""
+        """Return 0: a Raft vote request needs no commit index, as voters compare last entries."""
         return 0
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
@@ -31,7 +31,7 @@ class Raft:
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a vote without a log position, since the voter has already compared the logs."""
+        """Return a granted vote. It has no log position, as the voter has compared the logs."""
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:

@@ -173,7 +173,7 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, depth: int) -> int:
-        """Validate the operations and compares of `txn`, and return `count` plus their number."""
+        """Validate `txn` recursively. Return `count` plus its number of operations and compares."""
         config = self._config
         _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")
         count += len(txn.compares) + len(txn.success) + len(txn.failure)
@@ -248,7 +248,10 @@ class Admission:
         _at_most(limit, "transaction_keys_max", len(command.participants), "participants")
 
     def _part(self, part: TransactionPart) -> None:
-        """Validate a transaction's reads and writes in one partition, and reject duplicates."""
+        """Validate the sizes and keys of a transaction's reads and writes in one partition.
+
+        Duplicates are rejected.
+        """
         self._request(part.ByteSize())
         count = len(part.reads) + len(part.scans) + len(part.writes)
         limit = self._config.transaction_keys_max
@@ -370,7 +373,10 @@ _Ranges = list[tuple[bytes, bytes]]
 
 
 def _written(branch: Iterable[Operation]) -> tuple[set[_Keys], _Ranges]:
-    """Return the keys that `branch` may put and the ranges it may delete. Reject overlaps."""
+    """Return the keys that a txn branch may put, and the ranges that it may delete.
+
+    Raises Rejection if the branch could write a key twice.
+    """
     deleted: _Ranges = []
     for operation in branch:
         if operation.HasField("delete"):
@@ -407,7 +413,7 @@ def _add(put: set[_Keys], keys: _Keys, deleted: _Ranges) -> None:
 
 
 def _overlaps(start: bytes, range_end: bytes, keys: _Keys) -> bool:
-    """Return whether the range from `start` contains a key between the two bounds in `keys`."""
+    """Return whether [`start`, `range_end`) overlaps `keys`, an inclusive (first, last) pair."""
     first, last = keys
     if not range_end:
         return first <= start <= last

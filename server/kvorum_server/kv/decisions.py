@@ -63,7 +63,7 @@ class Decisions:
         """A lower bound for the deadlines of all completed records. Only the leader uses it."""
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
-        """Return the recorded outcome, or PENDING if there is no record."""
+        """Return a transaction's recorded outcome, or PENDING if there is no record."""
         row = self._overlay.get(self._key(identity))
         return PENDING if row is None else _outcome_of(row)
 
@@ -155,7 +155,7 @@ class Decisions:
         return unsettled
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory differs from the rows."""
+        """Raise AssertionError if the in-memory decisions differ from the stored rows."""
         assert self.unsettled == self._load(), "unsettled records differ from the rows"
 
 

@@ -25,7 +25,7 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether a range of this set contains a key, or a range start, of ``other``."""
+        """Return whether a range in this set contains any key or range start of `other`."""
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
             or any(is_in_range(first, start, end) for first, _ in other.ranges)

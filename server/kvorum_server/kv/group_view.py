@@ -110,7 +110,7 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the revision at which a restored group continues, given that it has reached `held`.
+    """Return the revision at which a group continues after restoring a backup at revision `held`.
 
     This is `now`, a lower bound such as the current time, or ``held + bump`` if `now` is not
     greater than `held`.
@@ -149,7 +149,9 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
 def restored_leases(
     space: int, meta: MetaRow, leases: Iterable[BackupLease]
 ) -> dict[bytes, bytes | None]:
-    """Return the lease rows of a restored group. Each lease gets its full TTL unless it is ending.
+    """Return the storage rows for the leases in a backup.
+
+    Each lease gets its full TTL again, unless it was already being deleted.
 
     A holder can renew its lease in the new cluster; otherwise it expires with its keys as usual.
     """
@@ -163,7 +165,7 @@ def restored_leases(
 
 
 def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes | None]:
-    """Return the current rows and lease-key rows of a restored group.
+    """Return the storage rows for the keys in a backup and for their attachments to leases.
 
     The rows refer to no events, because events below the compacted revision are never read.
     """

@@ -53,7 +53,10 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate `part`, and return its writes as puts and deletes that can no longer fail."""
+        """Validate the reads in `part`, and convert its writes to unconditional puts and deletes.
+
+        The returned operations can no longer fail.
+        """
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]
 
@@ -93,7 +96,10 @@ class Intents:
                 raise Rejection(ErrorCode.MALFORMED, "a transaction puts, deletes and increments")
 
     def write(self, part: TransactionPart) -> None:
-        """Apply the prepared writes in `part`. Only an increment keeps the key's lease."""
+        """Apply the prepared writes in `part`.
+
+        A put detaches the key from its lease, but an increment does not.
+        """
         versions = self._versions
         for operation in part.writes:
             if operation.HasField("delete"):

@@ -130,7 +130,10 @@ class LeaseTable:
         return self._leases.get(identity)
 
     def find_own(self, identity: int) -> LeaseState | None:
-        """Like ``find``, but hide the leases of other users, because lease ids can be guessed."""
+        """Return the lease with this id, or None if it is missing or belongs to another user.
+
+        Leases of other users are hidden because lease ids can be guessed.
+        """
         lease = self._leases.get(identity)
         is_foreign = lease is not None and lease.owner and self.user not in (0, lease.owner)
         return None if is_foreign else lease
@@ -208,7 +211,7 @@ class LeaseTable:
         return identity
 
     def _choose(self) -> int:
-        """Return an unused id, built like a session id from the entry's index and a counter.
+        """Return an unused lease id, derived from the log entry's index and a counter.
 
         No earlier lease had this id, unless a client chose it.
         """
@@ -238,7 +241,10 @@ class LeaseTable:
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection unless a key that now has `present_lease` may move to this lease."""
+        """Raise Rejection unless a key may be attached to the lease `identity`.
+
+        `present_lease` is the lease that the key has now.
+        """
         lease = self.find_own(identity)
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
@@ -278,7 +284,10 @@ class LeaseTable:
             yield unescape(key[len(prefix) :])
 
     def above(self, identity: int) -> Iterator[tuple[int, LeaseState]]:
-        """Yield the leases with ids above `identity`, in id order. Call only between entries."""
+        """Yield the leases with ids above `identity`, in id order.
+
+        Do not call while a log entry is being applied.
+        """
         start = self._prefix + LEASE_ID.pack(max(0, identity) + 1)
         for row_key, _ in self._overlay.scan(start, table_end(self._space, Table.LEASE)):
             (found,) = LEASE_ID.unpack_from(row_key, len(self._prefix))
@@ -309,7 +318,7 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease`, or delete it if it has no keys left and exists only for its keys."""
+        """Store `lease`, or delete it if it has no keys and is ending or private to one key."""
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 

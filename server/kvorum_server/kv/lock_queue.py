@@ -86,11 +86,11 @@ class QueueEntry:
 
     @property
     def is_reservation(self) -> bool:
-        """Whether this is a reservation and not a waiter."""
+        """Whether this entry is a transaction's reservation of keys, and not a blocked request."""
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Keep the priority of a waiter until its next attempt is expected."""
+        """Keep a blocked request in the queue until its client's next retry is expected."""
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
         )
@@ -198,7 +198,7 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Create, renew or release a reservation, and return whether its holder may proceed.
+        """Create, renew or release a transaction's claim on keys. Return whether it may proceed.
 
         ``applied`` and ``last_index`` are log indexes of this replica. Raises Rejection if the
         queue is full or waiting in it is pointless.
@@ -246,7 +246,7 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether the request of the first reservation for its keys can be granted."""
+        """Return whether the transaction that reserved the keys in `entry` may use them now."""
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
         elif entry.barrier is None:
@@ -279,14 +279,17 @@ class LockQueue:
         )
 
     def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether a conflicting waiter or active reservation has priority over `own`."""
+        """Return whether a conflicting blocked request or active reservation is ahead of `own`."""
         return any(
             own.footprint.conflicts_with(entry.footprint)
             for entry in self._ahead(own.footprint, own, log_time)
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Set the barrier of `own`, and revoke the ranks of conflicting expired entries."""
+        """Record that `own` is now first for its keys, and must wait until `last_index` is applied.
+
+        Conflicting queue entries that have expired lose their priority.
+        """
         own.barrier = last_index
         for entry in self._candidates(own.footprint):
             # The client of an expired entry may still retry, and its old rank would let it pass.
@@ -318,7 +321,7 @@ class LockQueue:
     # --- Yielding ---
 
     def must_yield(self, submission: Submission, log_time: int) -> bool:
-        """Return whether a new command would overtake an earlier entry that it conflicts with."""
+        """Return whether a new command must wait for an earlier, conflicting queue entry."""
         footprint = footprint_of_command(submission)
         if footprint is None:
             return False
@@ -422,7 +425,10 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether a command that was blocked by a lock gets priority over new locks."""
+    """Return whether transactions must wait for `command` after a lock has blocked it.
+
+    If so, they cannot acquire new locks on its keys before it is retried.
+    """
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL
     # Writing transactions could wait for each other across groups. They reserve instead.
@@ -430,7 +436,7 @@ def _may_block_locks(command: Submission, level: int) -> bool:
 
 
 def _is_final(command: Submission, result: Result) -> bool:
-    """Return whether the client needs no further command in this group after `result`."""
+    """Return whether `result` completes the request, so that no retry or commit will follow."""
     if result.HasField("txn"):
         return result.txn.succeeded
     is_retried = result.error.code in (ErrorCode.LOCKED, ErrorCode.CONFLICT)

@@ -116,7 +116,7 @@ class LockTable:
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
-        """Return the log time of the oldest exclusive lock in the range."""
+        """Return the log time at which the oldest write lock in the range was acquired."""
         writers = self._writers.items()
         return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
 
@@ -167,7 +167,7 @@ def locked() -> Rejection:
 
 
 def yielded() -> Rejection:
-    """Return the rejection of a command that must yield to an earlier request."""
+    """Return the LOCKED error for a command whose keys an earlier request is waiting for."""
     rejection = Rejection(
         ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again"
     )

@@ -199,7 +199,7 @@ class KvMachine:
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` that must wait for an earlier blocked request."""
+        """Return the indexes of the `submissions` whose keys an earlier request is waiting for."""
         queue = self._transactions.queue
         if not queue:
             return []
@@ -393,7 +393,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Skip past all revisions and fencing tokens that a cluster with the same data issued.
+        """Raise the revision above all revisions and fencing tokens of the original cluster.
+
+        The original cluster is the one from which this cluster got its data.
 
         The skipped revisions count as compacted.
         """
@@ -475,7 +477,9 @@ class KvMachine:
         return {*self._sessions.owners.by_user, *self._leases.owners.by_user}
 
     def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
-        """Return commands that end up to `count_max` sessions and as many leases of `users`.
+        """Return commands that close the sessions and revoke the leases of `users`.
+
+        At most `count_max` of each kind are returned.
 
         Each command names the owner, so a late copy cannot end another user's lease of the same id.
         """
@@ -517,7 +521,7 @@ class KvMachine:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory differs from the rows."""
+        """Raise AssertionError if the in-memory state differs from the stored rows."""
         row = self._overlay.get(self._meta_key)
         if row is None:
             assert self._index == 0, "the meta row is missing"

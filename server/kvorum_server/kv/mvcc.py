@@ -124,7 +124,7 @@ class Versions:
         self._stamp = stamp
 
     def finish_entry(self) -> None:
-        """Write the events collected for the entry, in one row per 64 KiB."""
+        """Store the watch events of the applied log entry, in one row per 64 KiB."""
         assert not self._changed, "the entry has uncommitted writes"
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:
@@ -304,7 +304,7 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> None:
-        """Write the history row that keeps `old` readable at revisions before `revision`.
+        """Move `old`, a key's replaced version, to the history for reads before `revision`.
 
         A key's history rows and current row together list every readable version exactly once. A
         pointer refers either to an existing event row or to a compacted revision.
@@ -326,7 +326,7 @@ class Versions:
 
 
 def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False) -> None:
-    """Fill the client-facing `item` from `key` and `version`."""
+    """Fill the response message `item` from `key` and its encoded `version`."""
     create_revision, revision, number, lease, _, _ = VERSION.unpack_from(version)
     item.key = key
     if not keys_only:

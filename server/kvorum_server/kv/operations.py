@@ -82,13 +82,16 @@ class Operations:
         result.put.revision = versions.revision_so_far
 
     def _sequential(self, prefix: bytes) -> bytes:
-        """Return the key of a sequential put: `prefix` followed by the writing revision."""
+        """Return the key that a sequential put creates: `prefix` plus the new revision in hex."""
         key = prefix + b"%016x" % (self._versions.revision + 1)
         self.check_written(key)
         return key
 
     def check_written(self, key: bytes) -> None:
-        """Reject a txn that has already written `key`, which validation could not foresee."""
+        """Raise Rejection if the current txn has already written `key`.
+
+        This catches the duplicate writes that cannot be detected before the txn runs.
+        """
         if self._versions.has_written(key):
             raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
 
@@ -106,7 +109,10 @@ class Operations:
         result.delete.revision = versions.revision_so_far
 
     def delete_range(self, delete: DeleteRange, result: Result, budget: Budget) -> None:
-        """Delete the first keys of a range, up to `budget`. If atomic, delete all or none."""
+        """Delete the keys of a range in order, until `budget` is used up.
+
+        An atomic delete that exceeds the budget raises RANGE_TOO_LARGE and deletes nothing.
+        """
         versions, answer = self._versions, result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
@@ -142,7 +148,7 @@ class Operations:
         result.increment.revision = self._versions.revision_so_far
 
     def sum_of(self, increment: Increment) -> tuple[int, int]:
-        """Return the result of `increment` and the key's lease, without writing."""
+        """Return the value that `increment` would store, and the key's lease. Write nothing."""
         present = self._versions.get(increment.key)
         number, lease = 0, 0
         if present is not None:

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 
 class Owners:
-    """Ids by user number. Owner 0, which means no user, is not indexed.
+    """An index of session or lease ids by the user that owns them. User 0 (none) is omitted.
 
     >>> owners = Owners()
     >>> owners.move(7, 0, 1); owners.move(8, 0, 1); owners.move(8, 1, 2)
@@ -18,7 +18,7 @@ class Owners:
         self.by_user: dict[int, set[int]] = {}
 
     def move(self, identity: int, source: int, target: int) -> None:
-        """Record that `identity` passes from the user `source` to the user `target`."""
+        """Change the owner of the session or lease `identity` from user `source` to `target`."""
         if source == target:
             return
         if source:

@@ -124,7 +124,7 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Raise LOCKED if a stale read's keys were already locked at its time, ``asked_at``.
+        """Raise LOCKED if a stale read's keys have been locked since ``query.asked_at`` or earlier.
 
         Transactions that prepared later are ignored, because they were not committed at that time.
         """
@@ -202,7 +202,7 @@ class Queries:
         return scan.advance() or scan
 
     def _remember_count(self) -> Callable[[Result], None]:
-        """Return a callback that caches the result of a count of all keys that starts now.
+        """Return a callback that caches the total number of keys once a scan has counted it.
 
         Later counts add the net number of new keys to the cached value instead of scanning.
         """
@@ -214,7 +214,7 @@ class Queries:
         return remember
 
     def _lease(self, query: LeaseQuery, log_time: int) -> Result:
-        """Return a lease and a page of its keys, or an empty result for an unknown lease."""
+        """Return a lease's details and a page of its keys; the result is empty if unknown."""
         result = Result()
         answer = result.lease
         answer.SetInParent()

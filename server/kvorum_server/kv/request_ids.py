@@ -80,7 +80,7 @@ def _stem(request: RequestId) -> bytes:
 
 
 class RequestIds:
-    """The stored requests of a group.
+    """The results of recent requests by request id, so that a retry is not applied twice.
 
     For each entry, call ``begin_entry``, then ``find`` and ``keep``, then ``finish_entry``.
     """
@@ -111,7 +111,7 @@ class RequestIds:
         self._written = self._bytes
 
     def begin_entry(self, stamp: int) -> None:
-        """Start an entry by deleting expired requests."""
+        """Delete the expired request results. Call before a log entry is applied."""
         self._period = stamp // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")
         if not self._bytes or self._first >= before:
@@ -128,7 +128,7 @@ class RequestIds:
         self._first = before
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
-        """Return the response for a repeated or rejected request id, or None for a new one.
+        """Return the stored result or an error for a request id, or None if the command must run.
 
         After None, the caller applies the command and passes its result to ``keep``.
 
@@ -144,7 +144,10 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _answer_to_any_user(self, request: RequestId) -> bytes | None:
-        """Find the result under any user, for a request that is retried after auth was disabled."""
+        """Return the result that any user has stored under this request id, or None.
+
+        This serves a request that is retried after auth was disabled.
+        """
         stem = _stem(request)
         after = stem[:-1] + bytes([stem[-1] + 1])
         for period in range(max(0, self._period - 1), self._period + 1):
@@ -155,7 +158,7 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        """Store `result`, unless it is LOCKED and the client should retry."""
+        """Store `result` for retries of `request`, except a LOCKED error: that retry must run."""
         if Result.FromString(result).error.code == ErrorCode.LOCKED:
             return
         key = self._row_key(self._period, _name(request, user))

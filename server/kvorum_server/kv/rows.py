@@ -111,12 +111,12 @@ TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """Return the owner stored at offset `end` of `row`, or 0 if the row ends there."""
+    """Return the owning user's number from offset `end` of `row`, or 0 if the row ends there."""
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 
 
 def encoded_owner(owner: int) -> bytes:
-    """Return the row suffix for `owner`, which is empty for 0."""
+    """Encode the owning user's number for the end of a row. User 0 (none) is encoded as empty."""
     return OWNER.pack(owner) if owner else b""
 
 

@@ -68,7 +68,10 @@ class Page:
     __slots__ = ("_budget", "_count_only", "_keys_only", "_limit_left", "result")
 
     def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
-        """Create an empty page. `budget` is None only for a count, which covers the whole range."""
+        """Create an empty result page. `budget` may be None only for a count-only query.
+
+        A count is not paged: it covers the whole range.
+        """
         assert query.count_only or budget is not None, "a page of items needs a budget"
         self.result = result
         result.range.revision = revision

@@ -95,7 +95,7 @@ class Session:
         """The sequences that got a result in the entry being applied."""
 
     def acknowledge(self, below: int) -> None:
-        """Drop the results of all sequences less than `below`. This cannot be undone."""
+        """Permanently drop the cached results with sequence numbers less than `below`."""
         if below <= self.acknowledged_below:
             return
         results = self.results
@@ -110,7 +110,7 @@ class Session:
         self.acknowledged_below = below
 
     def keep(self, sequence: int, result: bytes) -> None:
-        """Store a result produced by the entry being applied."""
+        """Cache the result of the command with this sequence number, for retries."""
         assert sequence >= self.acknowledged_below, "the sequence is already acknowledged"
         assert sequence not in self.results, "the sequence already has a result"
         self.results[sequence] = result
@@ -119,7 +119,7 @@ class Session:
 
 
 class SessionTable:
-    """All sessions of a group.
+    """The client sessions of a group, which cache results so that a retry is not applied twice.
 
     For each entry, call ``begin_entry``, then ``check_sequence`` and ``keep``, then
     ``finish_entry``. A session belongs to a group, not to a stream, so the client may connect

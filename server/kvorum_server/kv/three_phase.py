@@ -37,7 +37,9 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks a pre-committed transaction that another participant (``group``) does not know.
+    """The state of an inquiry into whether a pre-committed transaction has committed elsewhere.
+
+    The inquiry starts when another participant (``group``) has no record of the transaction.
 
     That participant may have dropped the transaction, notified the others before they prepared, and
     since deleted its record. This group therefore queries the remaining participants. If the
@@ -50,7 +52,7 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts the transaction, once no participant reports a commit."""
+        """Return the command that aborts the transaction, or None if it may have committed."""
         if self.pending:
             return None
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
@@ -91,7 +93,7 @@ class Phases:
         self._put(Phase(transaction=identity, participants=participants, since=stamp))
 
     def end(self, number: bytes) -> bool:
-        """Remove a transaction. Return whether it was a three-phase transaction."""
+        """Delete a transaction's three-phase commit state. Return False if it had none."""
         self._in_doubt.pop(number, None)
         if self._phases.pop(number, None) is None:
             return False
@@ -99,7 +101,7 @@ class Phases:
         return True
 
     def others(self, number: bytes) -> tuple[GroupId, ...]:
-        """Return the other participants."""
+        """Return the groups, other than this one, that take part in the transaction `number`."""
         return tuple(g for g in self._phases[number].participants if g != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
@@ -152,7 +154,7 @@ class Phases:
     def _pre_commit_request(
         self, name: bytes, phase: Phase, group: GroupId, level: int
     ) -> DeferredRequest:
-        """Return a request for `group` to pre-commit.
+        """Return the PreCommit request (phase two of three-phase commit) to send to `group`.
 
         In Skeen's protocol, a pre-committed participant commits after a timeout *without asking*.
         With delayed messages, another participant may have aborted by then. Asking is affordable
@@ -204,7 +206,7 @@ class Phases:
         return {key[len(self._prefix) :]: Phase.FromString(row) for key, row in rows}
 
     def check_invariants(self, prepared: Container[bytes]) -> None:
-        """Raise AssertionError if memory differs from the rows."""
+        """Raise AssertionError if the in-memory phases differ from the stored rows."""
         assert self._phases == self._load(), "the phases differ from the rows"
         assert all(number in prepared for number in self._phases), "a phase has no prepared row"
 

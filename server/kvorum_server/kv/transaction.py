@@ -158,7 +158,9 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate the reads in `part`, and return its writes in a form that can no longer fail.
+        """Validate the reads in `part`, and return its writes as unconditional puts and deletes.
+
+        The returned operations can no longer fail.
 
         Raises LOCKED if the part must yield to a waiting request or to an expired lease.
         """
@@ -216,14 +218,14 @@ class Transactions:
         result.done.SetInParent()
 
     def confirm(self, confirm: Confirm, result: Result, _: Budget) -> None:
-        """Record another group's pre-commit, and commit if it was the last one."""
+        """Record that another group has pre-committed, and commit once all participants have."""
         result.done.SetInParent()
         number = confirm.transaction.number
         if number in self._phases and self._phases.confirm(number, confirm.participant):
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Abort because the client stopped responding or another group has aborted."""
+        """Abort a three-phase transaction after a client timeout or another group's abort."""
         result.done.SetInParent()
         number = drop.transaction.number
         if number not in self._phases:
@@ -232,7 +234,7 @@ class Transactions:
             self._conclude(drop.transaction, committed=False)
 
     def _conclude(self, identity: TransactionId, *, committed: bool) -> TransactionOutcome:
-        """Finish in this group and record the outcome, so that the others are notified."""
+        """Commit or abort a transaction here, and record the outcome for the other participants."""
         outcome = COMMITTED if committed else ABORTED
         others = self._phases.others(identity.number)
         self._end(identity, committed)
@@ -279,7 +281,10 @@ class Transactions:
         result.decide.revision = self._versions.revision_so_far
 
     def _decide(self, decide: Decide, budget: Budget) -> TransactionOutcome:
-        """Make and record the final decision."""
+        """Commit or abort a transaction as `decide` requests, and record the outcome.
+
+        A commit that is rejected is recorded as an abort.
+        """
         identity, participants = decide.transaction, tuple(decide.participants)
         if not decide.commit:
             self._decisions.record(identity, ABORTED, self.stamp, participants)

@@ -103,7 +103,7 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """Remove a watch and store the current position in it."""
+        """Remove `watch`, and save this watch group's position in it so that it can resume."""
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
         if not subscribers.watches:
@@ -225,7 +225,7 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Pause and return the watches whose next events are compacted. They cannot resume."""
+        """Stop and return the watches whose next events have been compacted. They cannot resume."""
         ended: list[GroupWatch] = []
         while self._positions and self._positions[0][0] < changes.oldest_revision:
             watches = self._watch_groups[self._positions[0]].watches()
@@ -235,7 +235,7 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Queue new events for the watches, using up to `effort` units of work. Return the rest.
+        """Queue new events for the watches within the work budget `effort`. Return what is left.
 
         Collect the events with ``take_queued``. A watch group can stop between any two events and
         continue in the next turn.
@@ -255,7 +255,10 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Queue events for one watch group until it is current or `effort` drops to `reserve`."""
+        """Queue events for `watch_group` until it has caught up or its work budget is used up.
+
+        It stops when `effort` has dropped to `reserve`. Return the remaining effort.
+        """
         self._remove(watch_group)
         position = changes.next_position
         meeting = self._next_position(watch_group)
@@ -273,7 +276,7 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the position of the next watch group ahead of the running `watch_group`."""
+        """Return the event position of the nearest watch group that is ahead of `watch_group`."""
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 

@@ -93,7 +93,7 @@ class Access:
 
     @property
     def is_enforced(self) -> bool:
-        """Whether auth is enabled, or might be.
+        """Whether requests must be authorized: auth is enabled, or this node cannot rule that out.
 
         The node cannot know before its first contact with the catalog leader, or while its catalog
         state is lost.

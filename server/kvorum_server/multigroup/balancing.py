@@ -135,7 +135,7 @@ class Balancing:
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
-        """Reset the transfer state of `group`, because this node has no transfer to make."""
+        """Forget any planned or failed leader transfer of `group`, because none is needed."""
         self._healthy_since.pop(group, None)
         self._failed_transfers.pop(group, None)
 

@@ -80,7 +80,7 @@ class GroupRequests:
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
-        """`activate` adds a replica to those that the ReplicaManager is processing."""
+        """Start with no calls. `activate` schedules a replica for the ReplicaManager's turn."""
         self._activate = activate
         self._identity = identity
         self._directory = directory
@@ -174,7 +174,7 @@ class GroupRequests:
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Return a connected node with a replica of `group`, other than `tried`, in rotation."""
+        """Pick, round robin, a connected node other than `tried` with a replica of `group`."""
         holders = self._directory.holders(group)
         reachable = [one for one in holders if one != tried and one in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None
@@ -218,14 +218,17 @@ class GroupRequests:
         self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Raise the retry interval to twice `delay_ticks`, or lower it by at most one tick."""
+        """Adapt the retry interval to the observed response time `delay_ticks`.
+
+        The interval rises to twice that time immediately, but falls by at most one tick.
+        """
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
         self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
 
     # --- Incoming calls ---
 
     def receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Proposed | None:
-        """Handle a call or a response. For a call, return it as a Proposed event."""
+        """Handle a peer's GroupCall or GroupAnswer. Return a GroupCall as a Proposed event."""
         message = envelope.message
         if isinstance(message, GroupAnswer):
             self._handle_response(message, peer, outbox)

@@ -153,7 +153,7 @@ class MembershipManager:
         return (self._checked_at // every + 1) * every
 
     def advance(self, ticks: int) -> None:
-        """Count `ticks` ticks in which no check was due."""
+        """Advance the tick count by `ticks` skipped ticks, in which no membership check was due."""
         self._ticks += ticks
         self._balancing.tick(ticks)
 
@@ -279,7 +279,7 @@ class MembershipManager:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
-        """Raise a new cluster to its bootstrap record's feature level once all members support it.
+        """Request the new cluster's initial feature level once all members support it.
 
         Every node sends the command, because the catalog leader may run a release that does not.
         """
@@ -320,7 +320,9 @@ class MembershipManager:
         return not is_member and (is_known or self._is_forgotten(replica))
 
     def _is_forgotten(self, replica: Replica) -> bool:
-        """Return whether `replica` is a learner without leader contact for ``FORGOTTEN_TIMEOUTS``.
+        """Return whether `replica` is a learner that the leader has stopped contacting.
+
+        The time limit is ``FORGOTTEN_TIMEOUTS`` election timeouts.
 
         The catalog is exempt. Every member has a catalog replica, and peers notify a removed node.
         A node without that replica considers itself permanently removed, although the catalog may
@@ -355,7 +357,7 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create the replica that a leader's message addresses. Return None for other messages.
+        """Create and return a replica when its leader first contacts it; otherwise return None.
 
         The replica starts as an empty learner. Only this method and the bootstrap record create
         replicas. An existing replica with a lower id is removed first, because a higher id is
@@ -391,7 +393,7 @@ class MembershipManager:
     # --- Admission checks ---
 
     def auth_obstacle(self) -> str | None:
-        """On the catalog leader: return why auth could not be enforced now, or None.
+        """Return why auth cannot be enabled now, or None. Call on the catalog leader.
 
         If this node accepts only TLS, all of its connected peers use TLS.
         """

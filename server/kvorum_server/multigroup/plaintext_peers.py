@@ -23,7 +23,7 @@ class PlaintextPeers:
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:
-        """Return why a connected member prevents enabling auth, or None."""
+        """Return an error text if a member may accept plaintext, which prevents enabling auth."""
         for member in members:
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:

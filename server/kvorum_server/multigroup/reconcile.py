@@ -120,7 +120,7 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the joint configuration that moves as far as possible towards the desired voters.
+    """Return the next joint configuration: promote caught-up learners, drop unwanted voters.
 
     A replaced voter stays until its replacement has caught up. That is not enough when partitions
     move automatically, because a placement can change while the group still follows the previous
@@ -169,7 +169,7 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a step to the configuration `changed`, unless that makes the group unavailable.
+    """Return a Step that proposes `changed`, or one that waits if its voters lack a live quorum.
 
     The new voters need a quorum of replicas that responded recently and have a state. A voter
     without a state helps to commit, but it may need the state of a voter that is about to leave.

@@ -11,7 +11,10 @@ COMMANDS_MAX = 256
 
 
 def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> None:
-    """Queue the next commands for removed users in each partition that this node leads."""
+    """Queue commands that close the sessions and revoke the leases of removed users.
+
+    Each call queues a limited number of commands in each partition that this node leads.
+    """
     machines = [
         (replica, replica.machine)
         for replica in replicas

@@ -245,7 +245,7 @@ class ReplicaManager:
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming ticks that may be reported later, with ``skip_ticks``."""
+        """The number of upcoming ticks that the caller may sleep through; see ``skip_ticks``."""
         if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
         return self._skipper.skippable_ticks
@@ -266,7 +266,7 @@ class ReplicaManager:
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply committed entries unless that delays output. Return the replicas that applied any.
+        """Apply committed entries unless I/O must go first. Return the replicas that applied any.
 
         Applying a large entry takes milliseconds, so pending messages and log records are sent
         first, and the next call of ``turn`` applies. A follower also waits until its write is

@@ -247,7 +247,10 @@ class ReplicaRegistry:
         )
 
     def take_unwritten(self) -> list[Record]:
-        """Return and clear the log records from recovery, which the next write must start with."""
+        """Return and clear the WAL records created during startup recovery.
+
+        The next write to the write-ahead log must start with them.
+        """
         records, self._unwritten = self._unwritten, []
         return records
 

@@ -45,7 +45,10 @@ class TickSkipper:
         self._is_idle = False
 
     def reset(self) -> None:
-        """Mark the node as idle. The caller must then pass every replica to ``check``."""
+        """Assume that the node is idle, until ``check`` finds a busy replica.
+
+        The caller must then pass every replica to ``check``.
+        """
         self._is_idle = True
 
     def stay_awake(self) -> None:

@@ -57,7 +57,7 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the progress of this connection's watches in `group`.
+        """Return how far this connection's watches in `group` have received events.
 
         The result is a position, at most `end`, before which all of them have received every event,
         and the newest watch id to which that applies. A watch without a start revision that was

@@ -309,7 +309,10 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """Write only the changed messages, detected by identity, as there may be thousands."""
+        """Write the rows that differ between `before` and `after`, and delete the removed ones.
+
+        Messages are compared with ``is``, because there may be thousands.
+        """
         for name in before.keys() - after.keys():
             self._overlay.delete(self._key(table, name.encode()))
         for name, message in after.items():
@@ -351,7 +354,7 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """Update a member from its own description."""
+        """Update a member's name, address, zone, weight and supported level as it reports them."""
         member = self.roster.members.get(described.identity)
         if member is None:
             raise CatalogRejection(f"{described.identity:016x} is no member of this cluster")
@@ -367,7 +370,9 @@ class CatalogMachine:
         member.weight = described.weight
 
     def _raise_level(self, command: RaiseLevel) -> Error | None:
-        """Raise the level if every member supports it. A level already reached changes nothing.
+        """Raise the cluster's feature level if every member supports it; otherwise return an error.
+
+        A request for a level that is already reached changes nothing.
 
         The level never decreases, because the log may then contain entries that older releases
         cannot apply.
@@ -463,7 +468,7 @@ class CatalogMachine:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory differs from the rows."""
+        """Raise AssertionError if the in-memory catalog differs from the stored rows."""
         meta, level, roster, accounts = self._load()
         assert meta == self._meta, "the meta row is stale"
         assert level == self._level, "the level differs from its row"
@@ -480,7 +485,7 @@ class CatalogMachine:
         return table_prefix(self._space, table) + suffix
 
     def _rows(self, roster: Roster) -> Iterator[tuple[bytes, bytes]]:
-        """Yield one row per member, expected member, removed member, placement and report."""
+        """Yield the (key, value) storage rows that encode all tables of `roster`."""
         tables: list[tuple[Table, list[tuple[bytes, Message]]]] = [
             (Table.MEMBER, [(_IDENTITY.pack(i), m) for i, m in roster.members.items()]),
             (Table.EXPECTED_MEMBER, [(n.encode(), e) for n, e in roster.expected.items()]),

@@ -70,7 +70,7 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """Return the commands to propose now, so that at most `moves_max` groups are moving.
+    """Return the next placement commands, keeping at most `moves_max` groups in migration.
 
     Groups that must leave a node come first. A moving group is not changed again unless one of its
     target nodes has become unusable. A group without a connected quorum is skipped and does not

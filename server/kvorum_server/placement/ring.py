@@ -44,7 +44,7 @@ class RingNode:
 
 @cache
 def points_of(number: int) -> tuple[int, ...]:
-    """Return the sorted ring tokens of the node with the ring number `number`.
+    """Return the sorted hash ring positions of the node with the ring number `number`.
 
     A replacement node inherits the old node's number, and therefore its position on the ring.
 
@@ -56,7 +56,7 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """Return the clockwise distance from `token` to `node`, divided by the node's weight."""
+    """Return the clockwise hash ring distance from `token` to `node`, divided by its weight."""
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
     return (point - token) % TOKENS / node.weight
@@ -90,7 +90,7 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Return the nodes that should hold each group of `present`, preferred leader first.
+    """Assign each group in `present` to nodes. Return them by group, preferred leader first.
 
     `present` gives the current holders. Replicas on nodes that are not in `nodes` are reassigned.
     With fewer nodes than `replicas`, every node holds every group.
@@ -181,7 +181,7 @@ class _Layout:
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
-        """Return whether `node` may hold `group`, given the other holders and their zones."""
+        """Return whether `node` may get a replica of `group`: one per node, limited per zone."""
         held = self.held[group]
         if node.identity in held:
             return False
@@ -194,7 +194,7 @@ class _Layout:
     # --- Replicas ---
 
     def fill(self) -> None:
-        """Fill each group's missing replicas with the nearest nodes that have capacity."""
+        """Assign each group's missing replicas to the nearest hash ring nodes with capacity."""
         for group, held in self.held.items():
             if len(held) == self._replicas:
                 continue
@@ -293,7 +293,7 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """Return the shortest chain of moves from an overloaded node to an underloaded one.
+    """Return the fewest moves that shift load from an overloaded node to an underloaded one.
 
     This is usually one move. It is longer if the first node has no group that the last may hold. No
     group moves twice in a chain.

@@ -85,7 +85,7 @@ class Roster:
 
     @property
     def is_spread(self) -> bool:
-        """Whether there are several partitions, so that nodes hold different subsets of them.
+        """Whether the cluster has several partitions, so that a node may hold only some of them.
 
         In that case, a new member starts with only a replica of the catalog, and a removed member
         keeps its replicas until others take them over. The catalog leader plans these moves (see
@@ -111,7 +111,7 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """Return the smallest unused number from which a node's hash ring positions derive."""
+        """Return the smallest unused ring number, which determines a node's hash ring positions."""
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -174,7 +174,7 @@ class Roster:
         )
 
     def join(self, command: JoinMember, version: int) -> None:
-        """Make an expected node a member."""
+        """Make a joining node a member, if an operator has added its name beforehand."""
         if command.identity in self.members:
             return
         if command.identity in self.removed:
@@ -338,7 +338,7 @@ class Roster:
         placement.version = version
 
     def report(self, report: GroupReport, version: int) -> None:
-        """Record a group's current members, and advance any removals that waited for them."""
+        """Record a group's actual members, and continue the node removals that waited for this."""
         known = self.reports.get(report.group)
         if report.group not in self.placements:
             raise CatalogRejection(f"there is no group {report.group}")
@@ -350,7 +350,7 @@ class Roster:
                 self._finish_removal(member, version)
 
     def recover(self, command: RecoverCluster, version: int) -> None:
-        """After a permanent loss of quorum, keep only the surviving member and its groups."""
+        """Reduce the cluster to one survivor and its groups, after a permanent quorum loss."""
         survivor = MemberInfo()
         survivor.CopyFrom(command.survivor)
         self.removed.update(self.members)
@@ -364,7 +364,7 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """Advance a removal: first from the partitions, then the catalog, then the cluster."""
+        """Continue removing `member`: from the partitions, the catalog, then the member list."""
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):
             return

@@ -167,5 +167,5 @@ class ReplicaBase:
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return a Transition of this replica for the operator log."""
+        """Return a record of the state change `name` of this replica, for the operator log."""
         return Transition(name, self.group, self.replica, details)

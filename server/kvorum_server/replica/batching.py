@@ -189,7 +189,7 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Mark the commands at `positions` as blocked by a queued transaction.
+    """Set ``must_yield`` on the commands at `positions`, whose keys an earlier request awaits.
 
     Return the encoded batch.
 
@@ -202,7 +202,7 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return a LOCKED result for each transaction prepare at `positions`.
+    """Return a LOCKED result, by position, for each Prepare command among `positions`.
 
     Below feature level 5, no other command can be made to wait for a queued transaction.
     """
@@ -211,7 +211,7 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
-    """Add the user and the user's limits to each command. Return whether any command changed.
+    """Set the user number and limits in each command. Return whether any command changed.
 
     Leases that the user must not renew are removed from keep-alives.
     """
@@ -334,7 +334,7 @@ class Batcher:
             self.add(connection, Admitted([submission], [request], encoded))
 
     def _weight(self, operation: str, submission: Submission) -> int:
-        """Estimate the maximum number of keys that a command touches. A put weighs 1."""
+        """Estimate a command's cost as the maximum number of keys that it touches; 1 for a put."""
         match operation:
             case "put":
                 return 1
@@ -350,7 +350,10 @@ class Batcher:
                 return 1
 
     def _weight_of_txn(self, txn: Txn) -> int:
-        """Estimate the weight of both branches. All ranges share one ``range_keys_max`` budget."""
+        """Estimate the maximum number of keys that `txn` touches, counting both branches.
+
+        All ranges share one ``range_keys_max`` budget.
+        """
         weight = 1 + len(txn.compares) + len(txn.success) + len(txn.failure)
         touched = sum(self._range_weight for compare in txn.compares if compare.range_end)
         for branch in (txn.success, txn.failure):

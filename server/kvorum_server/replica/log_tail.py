@@ -35,7 +35,10 @@ class LogTail:
         return self._start[0] <= index < self._last_index
 
     def after(self, index: int, bytes_max: int) -> tuple[int, tuple[Entry, ...]]:
-        """Return the term at `index` and the next entries that fit `bytes_max` (at least one)."""
+        """Return the term at `index` and the entries after it, limited to `bytes_max`.
+
+        At least one entry is returned, even if it is larger.
+        """
         assert self.has_entry_after(index)
         term = self._start[1] if index == self._start[0] else self._read(index).term
         entries: list[Entry] = []

@@ -155,7 +155,10 @@ class Outbox:
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Move the output into `effects`, except for the records, which become a Write."""
+        """Move the collected output, except the write-ahead log records, into `effects`.
+
+        The records become a separate Write.
+        """
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes
         for peer, envelopes in self.messages.items():

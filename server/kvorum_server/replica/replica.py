@@ -191,7 +191,9 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Send queued messages if they are the only output. Return whether no other work remains.
+        """Return whether this replica has no work left, after sending any queued messages.
+
+        The messages are sent only if they are the consensus core's only output.
 
         This is a fast path, because most incoming messages only update timestamps.
         """
@@ -204,7 +206,7 @@ class Replica(ReplicaBase):
         return not self.requests.has_new
 
     def drain(self, outbox: Outbox) -> None:
-        """Process one Ready of the consensus core. Call repeatedly until it has no output."""
+        """Process one batch of the consensus core's output. Repeat until none is left."""
         ready = self.consensus.ready()
         for change in ready.transitions:
             details: dict[str, str | int] = {
@@ -312,7 +314,7 @@ class Replica(ReplicaBase):
 
     @property
     def holds_skipped_entry(self) -> bool:
-        """Whether the uncompacted log contains an entry that was skipped."""
+        """Whether the log still contains an entry that was skipped on an operator's request."""
         return any(self.log_start < skipped <= self.applied[0] for skipped in self._skipped)
 
     @property
@@ -328,7 +330,7 @@ class Replica(ReplicaBase):
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether committed entries should be applied now, because they are many or awaited.
+        """Whether committed entries must be applied now, and cannot wait to form a larger batch.
 
         A follower can postpone applying unless clients read or watch on it.
         """
@@ -342,7 +344,7 @@ class Replica(ReplicaBase):
         )
 
     def wait_with_backlog(self) -> bool:
-        """Postpone applying committed entries. Return False after too many postponements."""
+        """Count one more postponement of applying entries. Return False if over the limit."""
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
 

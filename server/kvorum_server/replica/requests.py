@@ -108,7 +108,9 @@ class Requests:
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Reject a client's commands, or queue them for the next log entry at feature `level`.
+        """Validate a client's commands, and queue them for the next log entry or reject them.
+
+        `level` is the feature level of that entry.
 
         `authorizer` checks the client's permissions. If it is an Error, all commands get it.
         """
@@ -201,7 +203,9 @@ class Requests:
     def queue_follow_up(
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """Queue a command that follows from the ``DeferredRequest`` named `deferred`.
+        """Queue a follow-up command, usually for a response from another group.
+
+        `deferred` names the ``DeferredRequest`` that the command follows from.
 
         It is proposed immediately if `is_urgent`, and otherwise at the next tick.
 
@@ -215,7 +219,10 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Queue the postponed commands that finish transactions, to release their locks first."""
+        """Move the postponed commands that finish transactions into the next log entry.
+
+        Their locks are then released before later commands run.
+        """
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
         self._postponed.clear()
@@ -436,7 +443,7 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap a command of the node itself for batching.
+    """Wrap a command that this node generated as an ``Admitted``, so that it can be batched.
 
     Its request id is its kind: the field number of the command in ``Submission``.
     """

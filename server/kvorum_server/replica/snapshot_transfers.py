@@ -52,7 +52,7 @@ class CatchUp:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Schedule periodic resends in case of loss. Return False if the follower has timed out."""
+        """Count an idle tick and periodically schedule a resend. Return False after the timeout."""
         self.idle_ticks += 1
         self.is_due |= self.idle_ticks % RESEND_TICKS == 0
         return self.idle_ticks < timeout_ticks
@@ -92,7 +92,9 @@ class SnapshotTransfers:
     # --- Sending ---
 
     def begin(self, target: ReplicaId) -> None:
-        """Schedule a snapshot, or entries from the ``LogTail``, for a follower behind the log.
+        """Schedule a snapshot for a follower that needs entries which were compacted.
+
+        If the on-disk ``LogTail`` still has those entries, they are sent instead.
 
         The follower may have installed a snapshot a moment ago and already need a newer one.
         """
@@ -180,7 +182,7 @@ class SnapshotTransfers:
             self._tail.add(entry)
 
     def needed_from(self) -> int | None:
-        """Return the index after which snapshot receivers need the log, or None if there are none.
+        """Return the index after which snapshot receivers still need log entries, or None.
 
         The log is not compacted past this index unless it exceeds its memory limit. In that case,
         followers get the entries from disk (see ``log_tail.py``).
@@ -379,7 +381,7 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self) -> None:
-        """End the catch-up of followers that reached the in-memory log or stalled.
+        """Stop sending ``LogTail`` entries to the followers that have caught up or timed out.
 
         The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
         """

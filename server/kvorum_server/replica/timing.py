@@ -47,7 +47,7 @@ class LogMoments:
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
     def forget(self) -> None:
-        """Discard all times after losing leadership."""
+        """Discard the recorded durability and commit times, after losing leadership."""
         self._durable.clear()
         self._committed.clear()
 
