@@ -52,7 +52,10 @@ class MalformedQuery(Exception):
 
 @dataclass(frozen=True, slots=True)
 class DnsReply:
-    """The contents of a response. Records include their name, except those in ``answers``."""
+    """The response code, flags and encoded records of a DNS response.
+
+    Each record includes its name, except those in ``answers``.
+    """
 
     rcode: Rcode = Rcode.NOERROR
     flags: int = 0

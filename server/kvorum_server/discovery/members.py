@@ -17,7 +17,11 @@ FIRST_PARTITION = 1
 
 
 def view_of(manager: ReplicaManager) -> ZoneView | None:
-    """Return this node's current view of the cluster, or None if it has no reliable view."""
+    """Return the members and the leader to publish in DNS, or None if they may be outdated.
+
+    The result is None if this node has no catalog or is not connected to a majority of the
+    catalog's voters.
+    """
     catalog = manager.directory.catalog
     if catalog is None:
         return None

@@ -22,7 +22,7 @@ class Counts:
 
 
 class RateDecision(enum.Enum):
-    """How to handle a query."""
+    """The rate limiter's decision on a DNS query: answer it, redirect it to TCP, or drop it."""
 
     ANSWER = enum.auto()
     POINT_TO_TCP = enum.auto()
@@ -30,7 +30,9 @@ class RateDecision(enum.Enum):
 
 
 class RateLimit:
-    """Applies the per-second limits. ``now`` is monotonic time in seconds.
+    """Limits the DNS queries per second, both in total and per source network.
+
+    The ``now`` arguments are monotonic time in seconds.
 
     Fixed one-second windows allow twice the limit around a window boundary, but need little memory:
     a window tracks no more networks than it has answered queries.
@@ -48,7 +50,7 @@ class RateLimit:
         self._networks: Counter[str] = Counter()
 
     def admit(self, source: str, now: float) -> RateDecision:
-        """Return how to handle a query from the address `source`.
+        """Return whether to answer, drop or redirect to TCP a DNS query from address `source`.
 
         A legitimate client may share a network that is over its limit. Every second query from such
         a network is therefore redirected to TCP, where the source cannot be spoofed. That response
@@ -73,7 +75,7 @@ class RateLimit:
 
 
 def network_of(source: str) -> str:
-    """Return the key for per-network limits: the IPv4 /24 or the IPv6 /56.
+    """Return the network that `source` is rate-limited under: its IPv4 /24 or its IPv6 /56.
 
     >>> network_of("192.0.2.77"), network_of("::ffff:192.0.2.77"), network_of("2001:db8:0:1234::1")
     ('192.0.2', '192.0.2', '2001:0db8:0000:12')

@@ -50,7 +50,7 @@ class KnownNode:
 
 @dataclass(frozen=True, slots=True)
 class ZoneView:
-    """One node's view of its cluster.
+    """The cluster members, their health and the leader, from which DNS records are built.
 
     ``leader`` is the name of the node that leads the first partition, or empty if it is unknown.
     """
@@ -65,7 +65,7 @@ class ZoneView:
 
 
 class Records:
-    """The records of a zone for one view.
+    """The DNS records of one zone, built from the members and the leader in a ``ZoneView``.
 
     They are sent often, so each is encoded once, as the bytes that follow its name in a message.
     """

@@ -31,7 +31,7 @@ class DiscoveryIncomplete(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Either the nodes of a new cluster, or members of a running one."""
+    """The result of DNS discovery: the initial nodes of a new cluster, or the members to join."""
 
     initial_cluster: InitialCluster | None = None
     members: tuple[str, ...] = ()

@@ -53,7 +53,10 @@ class OverLimitProtocol(asyncio.Protocol):
 
 
 class ProbePortProtocol(FollowedProtocol):
-    """A connection on the probe port, subject to the limits for unauthenticated connections."""
+    """Wraps a connection to the health probe port and counts it as unauthenticated.
+
+    The limits for unauthenticated connections therefore apply to it.
+    """
 
     def __init__(
         self, protocol: asyncio.Protocol, unauthenticated: UnauthenticatedConnections

@@ -33,7 +33,10 @@ class Certificates:
         self.validity()
 
     def validity(self) -> Validity:
-        """Return the current validity, or the previous one while the CA file is unreadable."""
+        """Return the validity periods of the node's certificate and of its CA.
+
+        While the CA file is unreadable, return the previous result.
+        """
         if self._tls is None:
             return self._validity
         try:

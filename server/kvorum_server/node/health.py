@@ -76,7 +76,7 @@ class Health:
         return ""
 
     def _incomplete(self) -> Iterator[str]:
-        """Yield a message for each group whose state is missing here, whether lost or new."""
+        """Yield a message for each group whose data this node should have but has not received."""
         replicas = self._manager.replicas
         missing = self._wanted().difference(replicas)
         missing.update(

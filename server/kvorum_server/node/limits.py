@@ -36,7 +36,7 @@ LONG_TICKS_MIN = 20
 
 @dataclass(frozen=True, slots=True)
 class LargestMessages:
-    """The largest messages that fit in a peer frame and in a client frame.
+    """The maximum size in bytes of one message to a peer, and of one message to a client.
 
     Earlier messages in the same frame may already use FRAME_BYTES_MAX.
     """
@@ -47,7 +47,10 @@ class LargestMessages:
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """An option, a function that computes its bound from the other options, and the reason."""
+    """A limit on one option that depends on other options. ``of`` computes the limit.
+
+    ``reason`` explains why the limit is needed.
+    """
 
     option: str
     of: Callable[[Config, LargestMessages], int]

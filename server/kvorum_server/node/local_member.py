@@ -53,7 +53,7 @@ class LocalMember:
     # --- Startup ---
 
     def follow(self, initial_cluster: InitialCluster | None, joins: tuple[str, ...]) -> bool:
-        """Adopt the nodes found in DNS, and return whether they changed."""
+        """Store the initial nodes or join addresses found in DNS; return whether they changed."""
         before = self._initial_cluster, self.joins
         self._initial_cluster, self.joins = initial_cluster, joins
         return before != (initial_cluster, joins)
@@ -85,7 +85,7 @@ class LocalMember:
     # --- Used by peer streams ---
 
     def introduction(self) -> LocalNode:
-        """Return this node's side of the handshake."""
+        """Return what this node reports about itself in a handshake and validates peers against."""
         config, manager = self._config, self._manager
         directory = manager.directory
         catalog = directory.catalog
@@ -130,7 +130,7 @@ class LocalMember:
         return known or named.get(config.name, configured)
 
     def contacts(self, connected: int) -> list[Contact]:
-        """Return the nodes to connect to, given that `connected` streams exist.
+        """Return the nodes to connect to. `connected` is the number of peers connected now.
 
         These are the members in the catalog or, without a catalog, those in the bootstrap record or
         the options. Members may have moved, so changed addresses in the options are included. While
@@ -238,7 +238,7 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Return a contact for each (name, address) pair whose name is a member."""
+    """Convert (name, address) pairs to contacts, skipping names that are not in `identities`."""
     return tuple(
         Contact(address, name, identities[name]) for name, address in places if name in identities
     )

@@ -49,13 +49,13 @@ class LogWriter:
         """Whether the log has preallocated space for its next writes."""
 
     def put(self, write: Write) -> None:
-        """Queue a write, and append it immediately unless a sync is in flight."""
+        """Queue `write`, and append it to the log immediately unless a sync is in flight."""
         self._writes.append(write)
         if not self._is_syncing:
             self._write()
 
     def tick(self, now: float) -> None:
-        """Retry writes that failed on a full disk, and log the synced position when idle.
+        """Retry appends that failed on a full disk. When idle, record how far the log is synced.
 
         That record (a *claim*) lets recovery distinguish an interrupted write from corruption of
         acknowledged data.
@@ -76,7 +76,7 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no write or sync is pending, and the synced position has been logged."""
+        """Whether no write or sync is pending, and the log records how far it has been synced."""
         return self._has_claimed and not (self._is_syncing or self._writes)
 
     def _write(self) -> None:
@@ -94,7 +94,7 @@ class LogWriter:
         self._sync([self._writes.popleft().number for _ in range(count)][-1])
 
     def _append(self, count: int) -> None:
-        """Append the oldest `count` writes. On NoSpaceLeft the log is unchanged."""
+        """Append the oldest `count` queued writes to the log, or none if NoSpaceLeft is raised."""
         oldest = itertools.islice(self._writes, count)
         self._wal.append([record for write in oldest for record in write.records])
 

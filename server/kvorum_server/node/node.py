@@ -372,7 +372,10 @@ class Node:
             self._stopped.set_result(0)
 
     def _stop_ticking(self) -> None:
-        """Stop ticks and turns before resources are closed, including after a failed start."""
+        """Cancel the tick timer and mark the node as stopped, so that it processes no more events.
+
+        This runs before resources are closed, including after a failed start.
+        """
         if self._alarm is not None:
             self._alarm.cancel()
         if not self._stopped.done():

@@ -55,10 +55,13 @@ HELLO_TICKS = 8
 
 
 class Driver(Protocol):
-    """The environment that runs a node. Requests complete later, never during the call."""
+    """The timers, disk syncs and connections that ``NodeCore`` needs from its environment.
+
+    Each method only starts an operation, which completes after the method has returned.
+    """
 
     def turn_soon(self) -> None:
-        """Schedule a call of ``NodeCore.turn``. Not called again until that call has run."""
+        """Schedule a call of ``NodeCore.turn``. At most one such call is requested at a time."""
         ...
 
     def tick_at(self, at: float) -> None:
@@ -154,7 +157,10 @@ class NodeCore:
         )
 
     def start(self, now: float) -> None:
-        """Start dialling and ticking. A single initial node bootstraps its cluster immediately."""
+        """Start the tick timer and connect to the peers.
+
+        If this node is the only initial node, create the cluster immediately.
+        """
         self.tick_clock.next_at = now
         self._wake_when_due()
         if self.manager.bootstrap is None and not self.member.joins and not self.member.contacts(0):
@@ -168,13 +174,13 @@ class NodeCore:
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
-        """Return the ServerHello message that a client receives when it connects."""
+        """Return the node and cluster information that a client receives when it connects."""
         return self._hello.hello
 
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue `event`, and schedule ``turn`` to process it."""
+        """Queue `event`, and schedule the processing of the queue by :meth:`turn`."""
         self._inbox.append(event)
         self._turn_soon()
 
@@ -187,7 +193,9 @@ class NodeCore:
         return len(self._inbox) >= self.config.inbox_events_max
 
     def turn(self, now: float, waited: float = 0.0) -> Effects:
-        """Process all queued events and return their effects, for ``carry_out``.
+        """Process all queued events, and return the resulting messages and disk writes.
+
+        The caller passes the result to :meth:`carry_out`.
 
         `now` is the node's time in seconds, and `waited` is the time since this call was scheduled.
         """
@@ -253,7 +261,10 @@ class NodeCore:
         return min(self.manager.skippable_ticks, -self._ticks % SECOND_TICKS)
 
     def _count_skipped_ticks(self, now: float) -> None:
-        """Report skipped ticks to the ReplicaManager. This must precede any other event."""
+        """Advance the ReplicaManager by the ticks that the idle node has slept through.
+
+        Call this before passing any other event to the ReplicaManager.
+        """
         if skipped := self.tick_clock.take_skipped(now):
             self._ticks += skipped
             self.manager.skip_ticks(skipped)
@@ -265,7 +276,10 @@ class NodeCore:
             self._driver.tick_at(at)
 
     def tick(self, now: float) -> None:
-        """Handle a tick that was not skipped. A tick that detects a stall is not counted."""
+        """Handle the tick timer: run the periodic checks and advance the replicas' timeouts.
+
+        If the timer is late because the process was stalled, the timeouts do not advance.
+        """
         self._count_skipped_ticks(now)
         counts = self.tick_clock.tick(now)
         self._run_periodic_checks(now)
@@ -277,11 +291,11 @@ class NodeCore:
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Return whether a multiple of `every` ticks was crossed since the last periodic check."""
+        """Return whether a task that runs once per `every` ticks is due in this periodic check."""
         return self._ticks // every != self._checked_at // every
 
     def _run_periodic_checks(self, now: float) -> None:
-        """Run the periodic checks of disk space, the log, the ServerHello and the peers."""
+        """Check the disk space, the log, the peers and the cluster information sent to clients."""
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()
@@ -351,7 +365,7 @@ class NodeCore:
             self._log.warning("address taken", reason=f"{reason} in --advertise")
 
     def _warn_once(self, address: str) -> None:
-        """Warn about an unexpected address and about options that are ignored."""
+        """Warn if the advertised `address` conflicts with ``listen``, and about ignored options."""
         if mismatch := address_warning(self.config, address):
             self._log.warning("known elsewhere", reason=mismatch)
         if self.manager.bootstrap is not None:

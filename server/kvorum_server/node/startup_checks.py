@@ -82,7 +82,7 @@ def moved_members(
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Return the address to advertise for a member that is registered at `known`.
+    """Return the address that this node advertises, given its registered address `known`.
 
     An explicitly configured address wins. The listen address may be valid only on the local
     machine, so it can change the port but not the host.

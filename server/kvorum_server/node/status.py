@@ -100,7 +100,7 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
 
 
 def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str | None:
-    """Return an alarm if ``tls_plain`` lets unauthenticated peers bypass auth, or None."""
+    """Return an alarm if auth is enabled but plaintext connections are accepted, or None."""
     catalog = manager.directory.catalog
     if config.tls_plain != "accepted" or catalog is None or not catalog.accounts.enabled:
         return None

@@ -56,7 +56,7 @@ class TickClock:
         return self.next_at + self._skipping * self._tick_seconds
 
     def take_skipped(self, now: float) -> int:
-        """Return the number of skipped ticks that have elapsed since the last call."""
+        """Return how many ticks the idle node has slept through since the last call."""
         late = now - self.next_at
         if not self._skipping or late < 0 or now - self.wakes_at >= self._stall_seconds:
             return 0
@@ -66,7 +66,7 @@ class TickClock:
         return passed
 
     def tick(self, now: float) -> bool:
-        """Record a tick, update ``next_at``, and return whether the tick counts."""
+        """Record a tick and schedule the next one. Return False if the tick follows a stall."""
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at
         self._lags.append((now, lag))

@@ -62,7 +62,7 @@ class RestoredGroup:
 
 
 class BackupLoader:
-    """Loads a backup into a new engine, and sets the starting position of each restored group."""
+    """Loads a backup into a new engine, and sets each group's initial log index and revision."""
 
     def __init__(
         self,
@@ -170,7 +170,10 @@ class BackupLoader:
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
-        """Group `items` by their new group, and assign new lease ids if needed."""
+        """Return `items` grouped by the partition that owns them in the restored cluster.
+
+        If the number of partitions changes, the items get new lease ids.
+        """
         if self._is_same:
             return {old_group: list(items)}
         spread: dict[GroupId, list[BackupItem]] = {}
@@ -184,7 +187,7 @@ class BackupLoader:
         return spread
 
     def _finish_groups(self, engine: RocksEngine) -> None:
-        """Write the starting position and the leases of each new group, after all items are read.
+        """Write the initial log index, revision and leases of each group, after all its items.
 
         If the number of partitions changes, a new group gets items from several old groups. No
         revision, index, term or log time may repeat, so all new groups start beyond the maximum of

@@ -125,7 +125,7 @@ def newest_configuration(replica: RecoveredReplica) -> Configuration:
 
 
 def entry_fault(entry: Entry) -> str | None:
-    """Return why `entry` is not valid for its kind, or None if it is valid.
+    """Return why the payload of a log entry is invalid for the entry's kind, or None.
 
     >>> entry_fault(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
     'does not parse as a configuration'

@@ -173,7 +173,7 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
-    """Return whether `replica` is a voter or has data. An empty learner does not count."""
+    """Return whether `replica` is a voter or has data, that is, is not an empty learner."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 
@@ -224,7 +224,9 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return a log time after the deadline of every transaction pending on the lost `group`.
+    """Return a log time later than the deadlines of the pending transactions of `group`.
+
+    These are the transactions whose primary partition is `group`, which is lost.
 
     A replacement partition that starts at this time aborts them when it is first queried.
     """
@@ -411,7 +413,7 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
 
 
 def _end_of(replica: RecoveredReplica) -> Entry:
-    """Return the last log entry or, if the log is fully truncated, a placeholder for it."""
+    """Return the replica's last log entry, or a no-op with its index and term if truncated."""
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start

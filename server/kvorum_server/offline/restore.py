@@ -80,7 +80,7 @@ class Restore:
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Derive `size_bytes` bytes from the options, the backup's checksum and `purpose`.
+        """Return a `size_bytes` hash of the restore options, the backup `checksum` and `purpose`.
 
         All nodes of one restore derive the same bytes, and any other restore derives different
         ones.
@@ -342,7 +342,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """Add the options that make the new cluster differ from the old one."""
+    """Add the command-line options for settings that a restore can change, such as revisions."""
     options.add_argument(
         "--revision-bump",
         type=_number(1, REVISION_BUMP_MAX),

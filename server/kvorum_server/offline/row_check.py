@@ -136,7 +136,10 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Check every row, reporting the count to `advanced`. May raise EngineDamage."""
+        """Verify every row, and periodically call `advanced` with the number of rows verified.
+
+        Raise EngineDamage if the engine cannot read a row.
+        """
         self._check_meta()
         start, end = space_prefix(self._space), space_prefix(self._space + 1)
         for number, (key, row) in enumerate(self._engine.scan(start, end), 1):
@@ -166,7 +169,7 @@ class RowCheck:
             self._report(key, f"the {table} row has an invalid length: {error}")
 
     def _search_events(self) -> None:
-        """Report the current and history rows whose event is missing from the event table.
+        """Report each stored key version that has no matching change event in the event table.
 
         Going from an event to its rows takes two point reads, but the reverse direction takes a
         search. It therefore runs only if the counts do not match.
@@ -288,7 +291,10 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Check that the version that superseded this one exists."""
+        """Check that the key `escaped` has a version at the revision `superseding`.
+
+        That is the revision that replaced the version being verified.
+        """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
         if current is not None and mod_revision(current) == superseding:
@@ -326,7 +332,7 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check that an event has a current row, or a history row that points to it."""
+        """Check that the key version of a change event is also in the current or history table."""
         if number:
             current = self._engine.get(self._current_prefix + escaped)
             if current == version:
@@ -431,7 +437,10 @@ class RowCheck:
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Return the escaped key and version of the event at a position, or None."""
+        """Return the escaped key and encoded version of a stored change event, or None.
+
+        The event is at `offset` in the row number `chunk` of the events that include `revision`.
+        """
         prefix = self._event_prefix
         end = table_end(self._space, Table.EVENT)
         first = next(self._engine.scan(prefix + EVENT_KEY.pack(revision, 0), end), None)

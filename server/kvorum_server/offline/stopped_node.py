@@ -47,7 +47,10 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
 
 
 def write_records(disk: FileDisk, records: Sequence[Record]) -> None:
-    """Append and sync `records` atomically. New segments get the size of the smallest one."""
+    """Append `records` atomically to the log of a stopped node, and sync the log.
+
+    If a new segment is needed, it gets the size of the smallest existing segment.
+    """
     sizes = []
     for name in disk.names():
         if segment_number(name) is not None:

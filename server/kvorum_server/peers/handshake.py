@@ -173,7 +173,7 @@ def check_certificate(other: PeerHello, certified: str) -> None:
 
 
 def check_removed_name(own: LocalNode, other: PeerHello) -> None:
-    """Raise NotExpected if a removed node returns under a new identity.
+    """Raise NotExpected if the peer has the name of a node that was removed from the cluster.
 
     The certificate proves the name, but the identity is only claimed. The rejection is temporary
     because the local catalog may not yet show that a node with this name has rejoined.
@@ -187,7 +187,9 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """Return whether two handshakes show that the peer's data directory was copied.
+    """Return whether a peer's `hello` comes from another copy of its data directory.
+
+    `before` is an earlier handshake message with the same node identity.
 
     The start count in a data directory must increase with every new process.
     """

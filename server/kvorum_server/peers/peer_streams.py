@@ -63,14 +63,14 @@ class RejectedByPeer(Exception):
 
 
 class LocalPeer(Protocol):
-    """The local node's state that peer streams need."""
+    """What ``PeerStreams`` needs from this node: handshake data, contacts and bootstrap."""
 
     def introduction(self) -> LocalNode:
-        """Return this node's side of the handshake."""
+        """Return what this node reports about itself in a handshake and validates peers against."""
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
-        """Return the nodes to connect to, given that `connected` streams exist."""
+        """Return the nodes to connect to. `connected` is the number of peers connected now."""
         ...
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
@@ -84,7 +84,7 @@ class LocalPeer(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StreamDecision:
-    """The outcome of a handshake, or of a stream that has ended."""
+    """Whether a peer stream is established and, if not, the status and reason to close it with."""
 
     peer: PeerHello
     is_established: bool = False
@@ -144,7 +144,7 @@ class Dialling:
         """How long to wait for the peer to dial, if dialling is its responsibility."""
 
     def pause(self) -> float | None:
-        """Return the seconds to wait, or None if the address should no longer be dialled."""
+        """Return the seconds until the next connection attempt, or None to stop dialling."""
         if self._backoff:
             backoff, self._backoff, self._wanted = self._backoff, 0.0, None
             return backoff * self._random()
@@ -159,14 +159,16 @@ class Dialling:
         return wait * (1 + self._random()) / 2
 
     def contact(self) -> Contact | None:
-        """Return the node to dial now, or None."""
+        """Return the node to dial now, or None if no connection attempt is needed."""
         wanted, streams = self._wanted, self._streams
         if wanted is None or streams.is_connected(wanted) or streams.known(self._address) != wanted:
             return None
         return wanted
 
     def ended(self, identity: NodeId) -> None:
-        """Record the end of an attempt. `identity` is that of the peer, or 0 if the attempt failed.
+        """Record that a connection attempt has failed or that its stream has ended.
+
+        `identity` is that of the peer, or 0 if no stream was established.
 
         After a stream breaks, the peer is reported as lost only if the next attempt fails too.
         """
@@ -221,7 +223,10 @@ class PeerStreams:
     # --- Contacts ---
 
     def refresh(self) -> None:
-        """Update the contacts and dial new ones. An old contact is dropped when its stream ends."""
+        """Update the list of peer addresses, and start dialling the new ones.
+
+        An address that is no longer listed is dropped when its stream ends.
+        """
         own = self._member.introduction()
         contacts = self._member.contacts(len(self._streams))
         if not own.members:
@@ -240,7 +245,7 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Return the node expected at `address`, or None if it is no longer dialled."""
+        """Return the node expected at `address`, or None if the address should not be dialled."""
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
@@ -249,7 +254,11 @@ class PeerStreams:
         self.report_lost(lost)
 
     def has_to_dial(self, contact: Contact) -> bool:
-        """Return whether this node must dial: it has the smaller identity, or no cluster yet."""
+        """Return whether this node, rather than `contact`, must open the missing stream.
+
+        That is the case if this node has the smaller identity, does not know the peer's identity,
+        or belongs to no cluster yet.
+        """
         own = self._member.introduction()
         is_ours = own.bootstrap is None or not contact.identity or contact.identity > own.identity
         return is_ours and not self.is_connected(contact)
@@ -259,7 +268,7 @@ class PeerStreams:
         return contact.identity in self._streams
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
-        """Return the names of the other `members` to which there is no stream."""
+        """Return the names of the `members`, other than this node, that are not connected."""
         there = {self._member.introduction().identity, *self._streams}
         return [one.name for one in members if one.identity not in there]
 
@@ -272,7 +281,11 @@ class PeerStreams:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
     def send_log_end(self) -> None:
-        """Send the durable end of the log to all peers, so that they can detect an old copy."""
+        """Send this node's last synced log position to all peers.
+
+        The peers use it to detect that this node was restarted from an old copy of its data
+        directory.
+        """
         segment, offset = self._member.introduction().log_end
         frame = PeerFrame(log_end=LogPosition(segment=segment, offset=offset)).SerializeToString()
         for stream in self._streams.values():
@@ -314,13 +327,15 @@ class PeerStreams:
         return PeerFrame(hello=hello).SerializeToString()
 
     def answer(self, decision: StreamDecision) -> bytes:
-        """Return the first frame to send to a node that dialled and was not rejected."""
+        """Return this node's handshake reply to an incoming connection that was not rejected."""
         hello = self._member.introduction().hello()
         hello.keeps_stream, hello.removal = decision.is_established, decision.removal
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate an incoming hello. Unless the result has a status, reply with our hello.
+        """Validate the handshake frame `first` of an incoming connection and return the decision.
+
+        Unless the decision has a ``status``, the caller replies with :meth:`answer`.
 
         `certified` is the name in the peer's certificate, or empty without TLS.
         """
@@ -370,7 +385,10 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate the hello of a dialled node. `certified` is as in :meth:`accept`."""
+        """Validate the handshake reply `first` on an outgoing connection and return the decision.
+
+        `certified` is the name in the peer's certificate, or empty without TLS.
+        """
         peer = contact.name or contact.address
         hello = PeerHello(name=peer)
         try:
@@ -449,12 +467,12 @@ class PeerStreams:
             )
 
     def _may_exchange(self, hello: PeerHello) -> bool:
-        """Return whether the peer may exchange messages. A joining node must be a member first."""
+        """Return whether the peer may exchange messages; a new node must be a member first."""
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
     def _learn_address(self, hello: PeerHello) -> None:
-        """Learn the address of a member that dialled because this node did not dial it.
+        """Record the address of a member that has connected to this node, if the address is new.
 
         The member may have moved. It may also have joined while this node was down, and no other
         known member may be left to report it.
@@ -465,7 +483,7 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether the peer's address is already dialled for it or belongs to another node.
+        """Return whether the address in `hello` is already known, for this peer or another node.
 
         It belongs to another node only if that node is connected and advertises the address.
         """
@@ -480,7 +498,10 @@ class PeerStreams:
         )
 
     def _record_move(self, address: str, hello: PeerHello) -> None:
-        """Record a member at an address that was unknown or belonged to another node."""
+        """Record that the member that sent `hello` is now at `address`, and start dialling it.
+
+        The address was previously unknown or belonged to another node.
+        """
         self._moved = {
             identity: contact
             for identity, contact in self._moved.items()
@@ -528,7 +549,7 @@ class PeerStreams:
             self._expelled(str(rejection))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
-        """Log a recurring warning only the first time and when its `kind` changes."""
+        """Log the warning `event` about `peer`, unless it was last logged with the same `kind`."""
         if self._warned.get((event, peer)) == kind:
             return
         if len(self._warned) >= WARNINGS_MAX:  # unauthenticated peers can choose any name
@@ -622,7 +643,7 @@ class PeerStreams:
         return StreamDecision(peer, status=REPLACED if ours else "", reason=ours)
 
     def grace_seconds(self, random: float) -> float:
-        """Return the time that the dialling peer has to reconnect before it is reported as lost."""
+        """Return the seconds that a disconnected peer has to reconnect before it counts as lost."""
         return ACCEPT_GRACE_SECONDS + random * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
@@ -633,7 +654,7 @@ class PeerStreams:
 
 
 def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
-    """Return whether a host name led to a node that advertises a different address."""
+    """Return whether the host name in `contact` reached a node that advertises another address."""
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address
 

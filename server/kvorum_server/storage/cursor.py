@@ -21,7 +21,7 @@ Present: TypeAlias = Callable[[], Gaps | None]
 
 
 class Cursor:
-    """The RocksDB iterators of a scan, which the engine can release at any time.
+    """Holds the RocksDB iterators of a scan, so that the engine can free them at any time.
 
     ``bound`` is their upper bound, which stops them from reading the tombstones after the range.
     RocksDB keeps only a pointer to its bytes and the binding does not keep them alive, so the
@@ -50,7 +50,7 @@ class Cursor:
         self._fail = fail
 
     def release(self) -> None:
-        """Release the iterators and their hold on the database. Call at most once."""
+        """Free the iterators, which would otherwise keep the database open. Call at most once."""
         del self.iterator, self.limited
 
     def check(self) -> None:
@@ -172,7 +172,7 @@ def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iter
 
 
 def _seek(cursor: Cursor, key: bytes, reverse: bool, *, past: bool) -> None:
-    """Seek to the first row at or after `key` in scan order, or strictly after it if `past`."""
+    """Move the iterator to the first row in scan order from `key`, excluding `key` if `past`."""
     cursor.moves += 1
     iterator = cursor.iterator
     if reverse:

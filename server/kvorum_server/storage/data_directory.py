@@ -69,7 +69,7 @@ class OpenLog:
 def open_log(
     data: Path, *, segment_bytes: int, new_identity: Callable[[], int], may_join: bool
 ) -> OpenLog:
-    """Open the log of a data directory, replacing a corrupt log if `may_join` is true.
+    """Open the write-ahead log. If it is corrupt and `may_join` is true, start an empty one.
 
     `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
     place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
@@ -386,7 +386,10 @@ def _move_files(state: Path, target: Path) -> Path:
 
 
 def _place(data: Path) -> Path:
-    """Return the quarantine directory to use: one that a crash left incomplete, or a new one."""
+    """Return the directory to move corrupt files into.
+
+    That is a new quarantine directory, or the newest one if a crash left it incomplete.
+    """
     held = quarantines(data)
     if not held:
         return data / "quarantine-1"

@@ -23,7 +23,7 @@ class TableFile:
 
 
 def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int:
-    """Return the maximum number of bytes that the next compaction writes.
+    """Return an upper bound on the bytes that the next RocksDB compaction of `files` writes.
 
     >>> old, new = TableFile(6, 500, b"a", b"m"), TableFile(6, 300, b"n", b"z")
     >>> fresh = TableFile(0, 10, b"b", b"c")

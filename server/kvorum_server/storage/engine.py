@@ -102,7 +102,7 @@ class Engine(Protocol):
 
 
 def space_prefix(space: int) -> bytes:
-    """Return the four bytes that start every row key of the replica numbered `space`.
+    """Return the 4-byte prefix of all row keys of one replica. `space` is the prefix's number.
 
     >>> space_prefix(1)
     b'\\x00\\x00\\x00\\x01'

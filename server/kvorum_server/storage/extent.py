@@ -50,7 +50,7 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Record `segment` as the newest, before the segments after it are removed.
+        """Record `segment` as the newest log segment. Call this before deleting later segments.
 
         If the disk is too full for that, remove the extent file instead.
         """

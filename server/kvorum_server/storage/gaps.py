@@ -13,7 +13,7 @@ GAPS_MAX = 4096
 
 
 class Gaps:
-    """The known empty ranges [start, end) of an engine's row keys.
+    """The key ranges [start, end) that are known to contain only tombstones, called gaps.
 
     A scan records a gap after stepping over too many tombstones. The gap is then kept exact: a put
     inside it splits it, and a delete between two gaps merges them. Acquiring and releasing a lock
@@ -38,12 +38,15 @@ class Gaps:
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return the start of the tombstone range just below `key`, or `key` if there is none."""
+        """Return where a reverse scan from `key` can skip to.
+
+        That is the start of the tombstone-only range just below `key`, or `key` if there is none.
+        """
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last tombstone range before `key`, but at least `start`."""
+        """Return the end of the last tombstone-only range before `key`, or `start` if greater."""
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
 

@@ -358,7 +358,7 @@ class LiveEntries:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
 
     def begin(self, segment: int) -> None:
-        """Start tracking `segment`, which receives all further entries."""
+        """Register a new log segment. Entries appended from now on are attributed to it."""
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
 
@@ -367,7 +367,10 @@ class LiveEntries:
         del self._segments[segment]
 
     def track(self, record: Record, state: LogState) -> None:
-        """Update the ranges for `record`. `state` is the state before that record."""
+        """Update which log entries each segment holds, after `record` is appended.
+
+        `state` is the log state before that record.
+        """
         match record:
             case EntriesAppended(group, _, entries):
                 first = entries[0].index

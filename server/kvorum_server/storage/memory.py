@@ -136,7 +136,7 @@ class MemoryEngine:
         assert self._bytes == size, "the byte count does not match the rows"
 
     def _copy_on_write(self) -> None:
-        """Copy the table if a reader still uses it. Readers keep the old one."""
+        """Copy the rows before a write if a scan or snapshot still reads the current ones."""
         if self._readers:
             self._rows = self._rows.copy()
             self._keys = self._keys.copy()

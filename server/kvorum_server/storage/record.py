@@ -262,7 +262,7 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
-    """Return the kind, group and replica that precede a record's body.
+    """Return the (kind, group, replica) fields that are stored before the body of `record`.
 
     >>> address(ReplicaRetired(group=7, replica=3))
     (<RecordKind.REPLICA_RETIRED: 9>, 7, 3)

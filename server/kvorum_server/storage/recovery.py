@@ -211,7 +211,7 @@ class LogReader:
             self.claim = max(self.claim, claim)
 
     def _enter(self, number: int, first: IntactWrite | None) -> tuple[str, int, str] | None:
-        """Check that segment `number` continues the intact part of the log.
+        """Check that segment `number` starts exactly where the log read so far ends.
 
         Return None if it does, or the (file, offset, reason) at which the intact part ends.
         """
@@ -233,7 +233,7 @@ class LogReader:
         return None
 
     def _follow(self, data: bytes, number: int, first: IntactWrite) -> int:
-        """Apply the writes of a segment in order, and return the offset at which they end."""
+        """Replay the records of one segment, and return the offset after its last valid write."""
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
         offset = first.end
@@ -288,7 +288,9 @@ def read_back(
     live: LiveEntries,
     state: LogState,
 ) -> dict[GroupId, tuple[Entry, ...]]:
-    """Read the entries of `groups` from an open log. `segments` must hold all of them durably.
+    """Read the log entries of `groups` from the files `segments`, and return them by group.
+
+    The log is open, and `segments` must hold all of those entries durably.
 
     Raise WalDamage if an entry cannot be read, or OSError.
     """

@@ -220,7 +220,9 @@ class RocksEngine:
         )
 
     def usable_bytes(self, free_bytes: int) -> int:
-        """Return how much of `free_bytes` new rows may use, and adapt compaction to the space.
+        """Return how many of `free_bytes` new rows may use, after reserving compaction space.
+
+        Also adjust RocksDB's compaction settings to the free space.
 
         RocksDB fails permanently if a flush or compaction runs out of space. Compactions therefore
         run only while the largest possible one fits; otherwise memtables grow instead of being
@@ -301,7 +303,7 @@ class RocksEngine:
             raise NewerFormat(self._directory, int.from_bytes(found, "big"), FORMAT)
 
     def _cursor(self, bound: bytes | None = None) -> Cursor:
-        """Return a cursor on the current state."""
+        """Return new iterators over the current rows, with `bound` as their upper key bound."""
         bound = END if bound is None else bound
         cursor = Cursor(
             self._iterator(bound),
@@ -323,7 +325,7 @@ class RocksEngine:
         return iterator
 
     def _pin_snapshots(self) -> None:
-        """Freeze each snapshot taken since the last write by giving it an iterator.
+        """Give each new snapshot a RocksDB iterator, which hides later writes from the snapshot.
 
         Call this before every write.
         """
@@ -477,7 +479,7 @@ def _set_memory(options: Options, config: Config) -> None:
 
 
 def _set_background_work(options: Options) -> None:
-    """Configure flushes and compactions: one thread each, never blocking the event loop."""
+    """Give RocksDB one thread for flushes and one for compactions, and disable write stalls."""
     options.set_max_background_jobs(2)
     # lz4 is cheaper than reading twice as many bytes, and nearly free for incompressible values.
     options.set_compression_type(DBCompressionType.lz4())

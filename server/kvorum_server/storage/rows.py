@@ -103,7 +103,9 @@ def unescape(escaped: bytes) -> bytes:
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the row key range [start, end) for a command's range. It is empty if start >= end.
+    """Return the row keys [start, end) that store the user keys from `key` to `range_end`.
+
+    The range is empty if start >= end.
 
     An empty `range_end` means the single key, and one zero byte means the end of the key space.
     """

@@ -96,7 +96,10 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """Return the header of a segment file, which is written before the file gets its name."""
+    """Return the encoded header of a segment file: magic, format, number, size and checksum.
+
+    The header is written before the file is renamed to its final name.
+    """
     start = _PREFIX.pack(_MAGIC, version, number, size_bytes)
     return start + _CRC.pack(extend(0, start))
 
@@ -200,7 +203,7 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Yield the synced position recorded by each readable write at or after `offset`."""
+    """Yield, for each readable write from `offset` on, how far the log was synced before it."""
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:
         claim = _claim_at(data, number, found - _CRC.size)
@@ -210,7 +213,7 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
 
 
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
-    """Return the records that start a segment: where the previous one ended, and `state`."""
+    """Return a segment's first records: the end offset of the previous segment, and `state`."""
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
 
 

@@ -304,7 +304,10 @@ class WriteAheadLog:
             self._unsynced.append(current)
 
     def _ensure_space(self, size: int) -> None:
-        """Start the next segment if `size` more bytes do not fit. NoSpaceLeft changes nothing."""
+        """Switch to the next segment if `size` more bytes do not fit in the current one.
+
+        If NoSpaceLeft is raised, the log is unchanged.
+        """
         if self._end.offset + size <= self._segments[-1].size_bytes:
             return
         frames = start_frames(self._end.offset, self._state)
@@ -326,7 +329,10 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """Allocate a segment during an append. NoSpaceLeft changes nothing."""
+        """Allocate a segment that an append needs now. If the disk is full, the log stays usable.
+
+        Raise NoSpaceLeft in that case, and DiskFailure for any other error.
+        """
         try:
             return self._allocate(number, size_bytes)
         except NoSpaceLeft:
@@ -440,7 +446,7 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the groups that still need the oldest segment, and all segments that they need.
+        """Return the groups with entries in the oldest segment, and all segments that they need.
 
         Both are empty unless those segments are a small part of the log.
         """
@@ -469,7 +475,10 @@ def _create_log(disk: Disk, segment_bytes: int, identity: int) -> FoundLog:
 
 
 def _create_segment(disk: Disk, number: int, start: bytes, size_bytes: int) -> SegmentFile:
-    """Create a file with `start` followed by zeros. It is renamed only when fully durable."""
+    """Create a segment file that holds the bytes `start`, padded with zeros to `size_bytes`.
+
+    The file has a temporary name until it is fully durable.
+    """
     name = segment_name(number)
     temporary = name + TEMPORARY_SUFFIX
     with ExitStack() as opened:
