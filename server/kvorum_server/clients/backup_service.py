@@ -58,7 +58,7 @@ class BackupService:
         self._streams = 0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
-        """Stream one group."""
+        """Handle ``Cluster.Backup``: stream the backup of one group to the client."""
         try:
             asked = BackupRequest.FromString(request)
         except DecodeError as error:
@@ -105,7 +105,10 @@ class BackupService:
         )
 
     async def _open(self, asked: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Wait for a view at the requested revision or later, and return it or an error."""
+        """Return the backup header and a snapshot of the requested group, or an error.
+
+        Wait until the group has reached the requested revision.
+        """
         if self._streams > self._config.backup_streams_max:
             return Error(
                 code=BUSY,

@@ -19,7 +19,7 @@ from kvorum_server.transport.stream_tasks import Wakeup, drive
 
 
 class ClientCalls:
-    """The KV handlers. Runs on the node's event loop."""
+    """Serves ``KV.Session``, ``KV.Watch`` and ``KV.Execute`` on the node's event loop."""
 
     def __init__(
         self, sessions: RequestStreams, watches: WatchStreams, fail: Callable[[BaseException], None]

@@ -86,7 +86,10 @@ class ClientStreams:
         return self._last_number
 
     def caller_of(self, number: int) -> RemoteCaller | None:
-        """Return the caller of a stream, or None if the stream was closed long ago."""
+        """Return the address and credentials of the client on stream `number`.
+
+        A closed stream is remembered for a while; after that, the result is None.
+        """
         return self._callers.get(number)
 
     def accounts_changed(self) -> bool:
@@ -247,7 +250,7 @@ class ClientStream(QueuedStream[Item]):
         self.nudge()
 
     def news(self) -> ServerHello | None:
-        """Return the node's hello, or None if the client already has the current one."""
+        """Return the current cluster information, or None if the client already has it."""
         hello = self._streams.hello()
         if self._sent_version == hello.table.version:
             return None

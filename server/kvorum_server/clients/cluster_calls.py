@@ -19,7 +19,7 @@ from kvorum_server.transport.status import Status
 
 
 class ClusterCalls:
-    """The unary Cluster handlers. Runs on the node's event loop."""
+    """Serves the unary methods of the ``Cluster`` service on the node's event loop."""
 
     def __init__(
         self,

@@ -15,7 +15,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId, ReplicaId
 
 
 class HelloCache:
-    """Caches the current hello of a node."""
+    """Caches the cluster id, node identity and partition table that are sent to clients."""
 
     def __init__(self, manager: ReplicaManager, name: str) -> None:
         self._manager = manager

@@ -38,7 +38,7 @@ class InFlight:
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """Remove `requests` requests and their proportional share of the bytes."""
+        """Subtract `requests` answered requests, and reduce the size by the same proportion."""
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
         self.requests -= requests
@@ -64,7 +64,7 @@ class FairShareLimiter:
     def take(
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
     ) -> bool:
-        """Admit and count the requests. Return False if they must be rejected."""
+        """Count new requests of `connection` as in flight, or return False if over the limit."""
         has_capacity = self._has_urgent_capacity if urgent else self._has_capacity
         if not has_capacity(connection, requests, size_bytes):
             return False
@@ -92,7 +92,7 @@ class FairShareLimiter:
         )
 
     def _has_urgent_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
-        """Return whether urgent requests fit, given that they may use twice the limit."""
+        """Return whether urgent requests can be admitted. Their limit is twice the normal one."""
         total = self._total
         return self._has_capacity(connection, requests, size_bytes) or (
             total.requests + requests <= 2 * self._requests_max

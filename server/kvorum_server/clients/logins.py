@@ -119,7 +119,7 @@ class Logins:
         return identity.name, "password" if identity.password_version else "certificate"
 
     async def _preview(self, asked: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
-        """Return what `_user_of` will return once auth is enabled."""
+        """Return the user and the login method that the caller would have if auth were enabled."""
         if asked.HasField("login"):
             _check_encrypted(caller)
             identity = await self._verify(asked.login.user, asked.login.password, caller.host)

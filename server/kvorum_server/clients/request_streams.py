@@ -144,7 +144,10 @@ class RequestStreams:
         return stream
 
     def subscribe(self, caller: RemoteCaller, deliver: Callable[[Reply], None]) -> int:
-        """Return a stream number for :meth:`query`, whose replies go to `deliver` unqueued."""
+        """Register an in-process client, and return its stream number for :meth:`query`.
+
+        Its replies are passed directly to `deliver`, without a queue.
+        """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
         return number
@@ -244,7 +247,7 @@ class RequestStreams:
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
 
     def query(self, queried: Queried, size_bytes: int) -> bool:
-        """Post queries, or return False if the node is overloaded."""
+        """Pass read queries to the ReplicaManager, or return False if the node is overloaded."""
         is_admitted = self._admit(queried.connection, len(queried.ids), size_bytes)
         if is_admitted:
             self._post(queried)

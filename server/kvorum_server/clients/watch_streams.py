@@ -105,7 +105,10 @@ class WatchStreams:
         creates: Sequence[WatchCreate],
         deliver: Callable[[Watched], None],
     ) -> int:
-        """Create watches whose output goes to `deliver`, unqueued. Return their stream number."""
+        """Create watches for an in-process client, and return their stream number.
+
+        Their events are passed directly to `deliver`, without a queue.
+        """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
         self._streams.post(WatchesRequested(number, tuple(creates), (), (), identity))

@@ -45,7 +45,10 @@ CANCELLED_SECONDS: Final = 2.0
 
 
 class Requester:
-    """One user on one connection, and the parts of the gateway that serve its calls."""
+    """The context shared by the gateway calls of one user on one connection.
+
+    It holds the user's identity and the parts of the gateway that serve those calls.
+    """
 
     def __init__(
         self,
@@ -71,12 +74,16 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the caller of the user's client. Raise ClientClosed."""
+        """Return the request sender of this user's internal client. Raise ClientClosed."""
         return self.clients.get(self._key, self.identity).caller
 
 
 class DirectCall(ABC):
-    """The handler of a call and the promise of its request. It holds a share until it is done."""
+    """Serves one unary gRPC call through callbacks, without an asyncio task.
+
+    The object is both the call's handler and the ``Promise`` that receives the result of its
+    request. It counts against the limit on calls in flight until it is done.
+    """
 
     def __init__(self, requester: Requester, call: Call) -> None:
         self._requester = requester
@@ -88,11 +95,14 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _start(self, message: bytes) -> None:
-        """Validate the request, keep what :meth:`_submit` needs, and send it."""
+        """Parse and validate the request `message`, and start sending it to the cluster.
+
+        Store the values that :meth:`_submit` needs.
+        """
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Hand the request to the dispatcher, whose partition table is known."""
+        """Queue the request in the dispatcher of `caller`, once the partition table is known."""
 
     def _is_ready(self, caller: Caller) -> bool:
         return caller.dispatcher.table is not None
@@ -119,7 +129,7 @@ class DirectCall(ABC):
         """See ``CallHandler``."""
 
     def cancelled(self) -> None:
-        """Abandon the request. If it has been sent, it keeps its share until it is answered."""
+        """Abandon the request. If it was already sent, it counts as in flight until answered."""
         request = self._request
         if request is not None and not self._is_done and request.carriers:
             now = self._requester.loop.time()
@@ -134,7 +144,7 @@ class DirectCall(ABC):
     # --- Promise ---
 
     def done(self) -> bool:
-        """Return whether the request needs no result any more."""
+        """Return whether the request has ended, so that its result is no longer needed."""
         return self._is_done
 
     def set_result(self, response: Message) -> None:
@@ -175,7 +185,7 @@ class DirectCall(ABC):
         self._submit(caller)
 
     def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
-        """Run a rare step that must wait for other requests."""
+        """Run the coroutine `step` in a task, for the rare call that must await other requests."""
         requester = self._requester
 
         async def run() -> None:
@@ -220,7 +230,7 @@ class GetCall(DirectCall):
         self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
 
     def cancelled(self) -> None:
-        """See ``DirectCall``."""
+        """Abandon the request, unless it is waiting for a replica on this node."""
         if not self._is_local:
             super().cancelled()
 
@@ -229,7 +239,7 @@ class GetCall(DirectCall):
         self.answered(response.SerializeToString())
 
     def answered(self, response: bytes) -> None:
-        """Send the response, or drop it and read again when the connection has capacity."""
+        """Send `response`, or discard it and retry the Get later if the connection is full."""
         call, self._is_local = self._call, False
         if call.is_over or call.can_respond(len(response)):
             self._release()
@@ -250,12 +260,19 @@ class GetCall(DirectCall):
             self.set_exception(error)
 
     def is_overdue(self, now: float) -> bool:
-        """See ``LocalRead``. The dispatcher reports a deadline in time, with its reason."""
+        """Return whether to stop waiting for the local replica and forward the read.
+
+        The wait ends before the call's deadline, so that the client library can still report a
+        timeout with its reason.
+        """
         call = self._call
         return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
 
     def writable(self) -> None:
-        """Read again. The dispatcher may still refer to this promise, so a new one is needed."""
+        """Retry the Get, now that the connection has capacity for the response.
+
+        The retry uses a new handler, because the dispatcher may still refer to this one.
+        """
         self._release()
         again = self._call.handler = GetCall(self._requester, self._call)
         self._call.received_at = self._requester.loop.time()
@@ -316,7 +333,7 @@ class WriteCall(DirectCall):
         self._dispatch(caller, command)
 
     def set_result(self, response: Message) -> None:
-        """Send the response, after completing the reads of a txn that did not fit in it."""
+        """Send `response`. If it has truncated txn reads, fetch the rest of them first."""
         request = self._request
         if self._key is None and request is not None and not self._call.is_over:
             assert isinstance(response, wire.TxnResult)

@@ -11,7 +11,10 @@ from kvorum_server.config import Config
 
 
 class StreamLimit:
-    """A limit on streaming calls. Each argument is an option name and its value; 0 = no limit."""
+    """Limits the concurrent streaming calls per node, per user and per connection.
+
+    Each limit is an (option name, value) pair. A value of 0 means no limit.
+    """
 
     def __init__(
         self,

@@ -27,18 +27,18 @@ WAIT_SECONDS_MAX: Final = 1.0
 
 
 class LocalRead(Protocol):
-    """The call for which a query is sent."""
+    """The callbacks of a Get call whose query is sent directly to a replica on this node."""
 
     def answered(self, response: bytes) -> None:
-        """Handle the encoded GetResult."""
+        """Handle a successful read. `response` is the encoded GetResult."""
         ...
 
     def set_exception(self, error: KvorumError) -> None:
-        """Handle a rejection that a retry would repeat."""
+        """Fail the call with `error`, which is permanent, so the read is not retried."""
         ...
 
     def forward(self) -> None:
-        """Send the query through the client library instead."""
+        """Retry the query through the client library, because no local replica served it."""
         ...
 
     def is_overdue(self, now: float) -> bool:
@@ -47,7 +47,7 @@ class LocalRead(Protocol):
 
 
 class Batch:
-    """The queries of one user for one group."""
+    """The read queries of one user for one group, which are sent to the replica together."""
 
     def __init__(self) -> None:
         self.ids: list[int] = []
@@ -56,7 +56,10 @@ class Batch:
 
 
 class LocalReads:
-    """The gets that wait for this node's replicas. ``caller`` stands for the gateway."""
+    """Sends Get queries directly to this node's replicas, and tracks them until they are answered.
+
+    ``caller`` is the client address and credentials under which the gateway sends them.
+    """
 
     def __init__(
         self,
@@ -79,7 +82,10 @@ class LocalReads:
     def start(
         self, read: LocalRead, key: bytes, query: Query, is_stale: bool, user: Identity | None
     ) -> bool:
-        """Send `query` at the end of this loop iteration. Return False if no replica serves it."""
+        """Queue `query` for a local replica, or return False if none can serve it.
+
+        The query is sent at the end of this event loop iteration.
+        """
         table = self._table or self._load_table()
         if table is None:
             return False
@@ -140,7 +146,10 @@ class LocalReads:
                 read.forward()
 
     def close(self) -> None:
-        """Forward the pending reads, so that they end like all other calls."""
+        """Stop reading from local replicas, and retry the pending reads in the client library.
+
+        The reads then end in the same way as the gateway's other calls.
+        """
         self._batches.clear()
         self._forward(list(self._pending))
         if self._timer is not None:

@@ -12,7 +12,10 @@ from kvorum_server.transport.status import Status
 
 
 class LocalStream:
-    """The client's end of a ``KV/Session`` stream. The methods are those of ``Stream``."""
+    """An in-process ``KV/Session`` stream from the gateway's client to its own node.
+
+    It implements the client library's ``Stream`` interface.
+    """
 
     is_full = False
 

@@ -21,7 +21,10 @@ T = TypeVar("T")
 
 
 class ForwardingCaller(Caller):
-    """Adds the address of the current task's caller to every request (see ``origin.py``)."""
+    """A request sender that adds the original client's address to each request, for auditing.
+
+    The address is that of the call that the current task serves (see ``origin.py``).
+    """
 
     def _start(
         self,
@@ -40,7 +43,7 @@ class ForwardingCaller(Caller):
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queue a query with its origin."""
+        """Queue `query`, tagged with the address of the client that the current task serves."""
         query.origin = ORIGIN.get()
         return super().start_query(route, query, decoder, timeout)
 

@@ -23,7 +23,7 @@ def format_origin(caller: RemoteCaller) -> str:
 
 
 def parse_origin(origin: str) -> tuple[str, str]:
-    """Return the user and the address of an origin.
+    """Split ``user@host:port`` into the user, which may be empty, and the address.
 
     >>> parse_origin("ann@example.org@10.0.0.7:5000"), parse_origin("10.0.0.7:5000")
     (('ann@example.org', '10.0.0.7:5000'), ('', '10.0.0.7:5000'))
@@ -34,7 +34,10 @@ def parse_origin(origin: str) -> tuple[str, str]:
 
 @contextlib.contextmanager
 def on_behalf_of(origin: str) -> Iterator[None]:
-    """Mark the requests of this task, and of the tasks that it starts, as sent for `origin`."""
+    """Tag the requests sent in this block with the client address `origin`, for the audit log.
+
+    Tasks that are started in the block inherit the address.
+    """
     token = ORIGIN.set(origin)
     try:
         yield

@@ -24,7 +24,7 @@ RESPONSE_SECONDS_MAX: Final = 1.0
 
 
 def cluster_timeout(remaining: float | None) -> float:
-    """Return the cluster's timeout for a call with `remaining` seconds until its deadline.
+    """Return the timeout for an internal request: slightly less than the call's `remaining` time.
 
     The difference lets the caller receive the error in time, even from a busy node.
 
@@ -154,7 +154,7 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
 
 @dataclass(frozen=True, slots=True)
 class WriteMethod:
-    """A method that becomes one command.
+    """Describes how a gRPC write method is converted to one command, and its result back.
 
     ``fill`` copies the request into the command and returns its key, or None for a txn. ``decoder``
     converts the command's result to the response.

@@ -51,7 +51,7 @@ class UserClients:
 
     @contextlib.contextmanager
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:
-        """Yield the client of a user, and keep it open meanwhile. Raise ClientClosed."""
+        """Yield a user's client, which stays open during the block. Raise ClientClosed."""
         client = self.get(key_of(identity), identity)
         self._in_use[client] += 1
         try:

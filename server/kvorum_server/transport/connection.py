@@ -79,7 +79,7 @@ class Connection:
         return flaw
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return the caller of a call that presented `token`."""
+        """Return this connection's address and credentials, with the `token` of one call."""
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
     def allow(self, seconds: float) -> None:
@@ -128,7 +128,7 @@ class Connection:
 
 
 class FollowedProtocol(asyncio.Protocol):
-    """Wraps another protocol and notifies the ``Connection`` when it closes."""
+    """A protocol wrapper that notifies its ``Connection`` when the transport closes."""
 
     connection: Connection
 

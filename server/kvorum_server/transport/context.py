@@ -12,7 +12,7 @@ from kvorum_server.transport.status import Status
 
 
 class Transport(Protocol):
-    """Either end of a stream of frames."""
+    """The client or server side of a bidirectional stream, which reads and writes frames."""
 
     def read(self) -> Awaitable[object]:
         """Return the next frame as bytes. Any other value means that the peer has half-closed."""

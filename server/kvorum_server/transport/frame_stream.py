@@ -41,7 +41,7 @@ class QueuedStream(ABC, Generic[Item]):
             self.wake()
 
     def nudge(self) -> None:
-        """Make the driver call :meth:`frames` even if the queue is empty."""
+        """Request a write even if the queue is empty, so that :meth:`frames` is called."""
         if not self.is_closed:
             self._is_nudged = True
             self.wake()
@@ -78,7 +78,7 @@ class QueuedStream(ABC, Generic[Item]):
         """Empty the queue and return the frames to write, possibly as a lazy iterator."""
 
     def written(self) -> None:
-        """Handle the completion of a write."""
+        """Do nothing. Subclasses override this to react after queued frames have been written."""
 
 
 def _no_driver() -> None:

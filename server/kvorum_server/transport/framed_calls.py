@@ -49,7 +49,7 @@ class FramedCall:
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Report the call as served when the first response is sent."""
+        """Run the callback that marks the call as accepted, on the first response only."""
         if self._answered is not None:
             answered, self._answered = self._answered, None
             answered()

@@ -52,7 +52,7 @@ class PortInUse(StorageError):
 
 
 class End(Protocol):
-    """One end of a connection, with any protocol."""
+    """An open connection of any protocol that the listener can close."""
 
     lost: "asyncio.Future[None]"
 
@@ -141,7 +141,7 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Track `end` until its connection is lost."""
+        """Track the connection `end` until it is lost, so that :meth:`close` can close it."""
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 

@@ -127,7 +127,7 @@ class ProtocolDetector(asyncio.Protocol):
         return is_whole or self._frame_bytes > MESSAGE_BYTES_MAX
 
     def _route_http(self) -> None:
-        """Route a connection that does not use frames, once its HTTP version is clear."""
+        """Pass the connection to the HTTP/1.1 or HTTP/2 server, once its first bytes show which."""
         first = bytes(self._first)
         if first.startswith(TLS_HANDSHAKE):
             self._transport.write(ANSWER)  # a TLS client rejects this as an invalid handshake

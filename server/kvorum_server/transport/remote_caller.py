@@ -11,7 +11,10 @@ NO_NAMES = Names()
 
 @dataclass(frozen=True, slots=True)
 class RemoteCaller:
-    """The caller as a handler sees it. ``token`` is the token presented for this call."""
+    """The address, TLS status and credentials of the client that makes a call.
+
+    ``token`` is the token presented for this call.
+    """
 
     address: str
     """host:port."""

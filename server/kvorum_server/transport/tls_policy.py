@@ -16,7 +16,7 @@ HOSTS_REPORTED_MAX = 256
 
 
 class PlainHosts:
-    """Reports each host that calls without TLS once, while plaintext is still accepted."""
+    """Reports each host that connects without TLS, once per host, while plaintext is allowed."""
 
     def __init__(self, tell: Callable[[str], object]) -> None:
         self._report = tell
@@ -65,6 +65,6 @@ class TlsPolicy:
         return ""
 
     def served(self, caller: RemoteCaller) -> None:
-        """Record an accepted call, so that plaintext callers are reported."""
+        """Report the host of `caller` if it made an accepted plaintext call to a TLS node."""
         if self.speaks_tls and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.note(caller.host)

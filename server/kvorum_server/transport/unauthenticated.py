@@ -66,14 +66,17 @@ class UnauthenticatedConnections:
     def buffer(
         self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
-        """Set the buffered size of the first request and return the connections to evict."""
+        """Record that `connection` buffers `size` bytes, and return the connections to evict."""
         if self._is_unauthenticated(connection):
             self.buffered_bytes += size - connection.buffered_bytes
             connection.buffered_bytes = size
         return self._evict()
 
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether a client can settle without using the reserved file descriptors."""
+        """Return whether `connection` can count as authenticated within the descriptor limit.
+
+        The limit for clients excludes the reserved file descriptors.
+        """
         return self._settled_files + connection.files <= self._client_files_max
 
     def settle(self, connection: UnauthenticatedConnection) -> None:

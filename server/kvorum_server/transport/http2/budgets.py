@@ -25,7 +25,7 @@ SMALL_REPLY_BYTES: Final = 16 << 10
 
 
 class PendingRequest(Protocol):
-    """A call that uses memory which no service has accounted for yet."""
+    """A call whose request counts against the ``RequestBudget``, and which can be evicted."""
 
     def evict(self) -> None:
         """End the call as overloaded and release its memory."""
@@ -33,7 +33,7 @@ class PendingRequest(Protocol):
 
 
 class RequestBudget:
-    """Bounds the calls whose request is incomplete or unread, and the work of decompression."""
+    """Limits the memory of incomplete or unread requests, and the bytes decompressed per tick."""
 
     def __init__(self, bytes_max: int = REQUEST_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
@@ -75,7 +75,7 @@ class RequestBudget:
         return message
 
     def tick(self) -> None:
-        """Renew the allowance for decompression."""
+        """Reset the number of bytes that may be decompressed before the next tick."""
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
 
@@ -95,7 +95,7 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Record the unsent bytes of all frame streams, which leave less for HTTP/2."""
+        """Lower or raise the HTTP/2 limit, given the unsent bytes of frame protocol streams."""
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 
     @property
@@ -105,7 +105,7 @@ class ReplyBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether a connection must be closed."""
+        """Whether unsent replies exceed twice the limit, so that a connection must be closed."""
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:

@@ -168,7 +168,11 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the frames that the engine would send ahead of those they must follow."""
+        """Queue the shutdown PING and the resets of answered calls; return whether any were due.
+
+        They are queued late because the HTTP/2 engine would otherwise send them before the GOAWAY
+        or the response that they must follow.
+        """
         if not (self._needs_shutdown_ping or self._context.half_open):
             return False
         if self._needs_shutdown_ping:
@@ -182,7 +186,10 @@ class Http2Connection:
         return True
 
     def flushed(self, buffered_bytes: int) -> None:
-        """End a flush, after which the transport buffers `buffered_bytes`; wake waiting calls."""
+        """Update the unsent byte count after a flush, and wake the calls that can send again.
+
+        `buffered_bytes` is the size of the transport's write buffer after the flush.
+        """
         outbox, self._is_transport_full = self.outbox, buffered_bytes > 0
         overhead = CALL_BYTES * self._context.unsent_responses
         outbox.flushed(self._engine.queued_body_size() + buffered_bytes + overhead)
@@ -194,7 +201,7 @@ class Http2Connection:
                 handler.writable()
 
     def transport_drained(self) -> None:
-        """Record that the client has read from a full transport, which is a sign of life."""
+        """Reset the idle and stall counters, because the client has drained the write buffer."""
         self._silent_ticks = self._stuck_checks = 0
 
     # --- Time ---
@@ -271,7 +278,7 @@ class Http2Connection:
 
     @property
     def is_drained(self) -> bool:
-        """Whether no call can start and only bidirectional streams are still open."""
+        """Whether the connection is closed, or has sent GOAWAY and has only two-way streams."""
         return self.is_closed or (
             self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())
         )

@@ -52,7 +52,7 @@ def response_headers(head: bytes) -> Headers:
 
 
 class PlainQueue:
-    """Passes requests to the HTTP server in order of arrival, at most RUNNING_MAX at a time."""
+    """Queues non-gRPC requests for the HTTP/1.1 server, and runs at most RUNNING_MAX at a time."""
 
     def __init__(self, http: Callable[[], asyncio.Protocol]) -> None:
         self._http = http
@@ -79,7 +79,7 @@ class PlainQueue:
 
 
 class PlainCall(asyncio.Transport):
-    """The handler of one HTTP/2 request, and the HTTP/1.1 server's transport for it.
+    """Passes one non-gRPC HTTP/2 request to the HTTP/1.1 server, by acting as its transport.
 
     It never pauses the HTTP server, so a client that does not read cannot occupy a place in the
     queue. Every page is complete in memory anyway, and the reply budget accounts for it.
@@ -176,7 +176,7 @@ class PlainCall(asyncio.Transport):
         return self._is_closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Describe the HTTP/2 connection, but do not expose its socket."""
+        """Return transport information about the HTTP/2 connection, except for its socket."""
         if name == CONNECTION_INFO:
             return self._connection
         return self._transport.get_extra_info(name, default) if name in TRANSPORT_INFO else default

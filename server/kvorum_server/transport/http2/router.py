@@ -28,7 +28,7 @@ UNLIMITED_CALL_BYTES: Final = 16 << 10
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method. ``bind`` is called once per caller, and its result once per call."""
+    """A gRPC method. ``bind`` takes a caller and returns a factory for its call handlers."""
 
     bind: Callable[[RemoteCaller], OpenCall]
     kind: int = UNARY
@@ -36,7 +36,7 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class Authorization:
-    """A caller's permission to call a method."""
+    """The cached result of authorizing a caller for a method: what is needed to start a call."""
 
     open_call: OpenCall
     kind: int
@@ -44,7 +44,7 @@ class Authorization:
 
 
 class Rejection:
-    """Rejects a call when its first message arrives.
+    """A call handler that ends the call with an error once its first message has arrived.
 
     Some clients lose a status that arrives while they are still writing that message.
     """
@@ -98,7 +98,7 @@ class Router:
             self._authorizations.clear()
 
     def route(self, call: Call, fields: HeaderFields) -> None:
-        """See ``Route``."""
+        """Authorize a new call and attach the handler for its path, or reject the call."""
         headers = dict(fields)
         path, content_type = headers.get(b":path", b""), headers.get(b"content-type", b"")
         if not _is_grpc(content_type):
@@ -130,7 +130,7 @@ class Router:
         call.account()
 
     def _admit(self, call: Call, key: tuple[bytes, bytes]) -> Authorization | None:
-        """Authorize the caller. Return None after arranging for the call to be rejected."""
+        """Authorize `call` and return the result, or reject the call and return None."""
         path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
         method = self._methods.get(key[0])
         if method is None:

@@ -106,7 +106,7 @@ class Http2Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether every call with a single request has been answered after the shutdown began."""
+        """Whether all connections are shutting down and only bidirectional calls remain."""
         return all(protocol.http2.is_drained for protocol in self._protocols)
 
     async def wait_closed(self, seconds: float) -> None:
@@ -189,11 +189,11 @@ class Http2Protocol(asyncio.Protocol):
             self._server.enforce_reply_budget()
 
     def pause_writing(self) -> None:
-        """Stop taking output from the connection."""
+        """Stop writing responses, because the transport's write buffer is full."""
         self._is_full = True
 
     def resume_writing(self) -> None:
-        """Continue in both directions."""
+        """Resume writing responses and reading requests, because the write buffer has drained."""
         self._is_full = False
         self.http2.transport_drained()
         self._resume_reading()

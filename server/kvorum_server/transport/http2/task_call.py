@@ -24,7 +24,7 @@ class Tasks:
         self._running: set[asyncio.Task[None]] = set()
 
     def start(self, call: Call, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Run `work` for `call`."""
+        """Run the coroutine `work` in a new task. If it raises, fail `call`."""
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
 
@@ -38,7 +38,7 @@ class Tasks:
         return task
 
     def failed(self, call: Call, error: Exception) -> None:
-        """End a call whose handler has a bug. No request may stop the node in this way."""
+        """Log an unexpected handler exception and end `call` with UNKNOWN. The node continues."""
         self._report(error)
         call.finish(Status.UNKNOWN, "the call failed unexpectedly; see the log of the node")
 
@@ -51,7 +51,7 @@ class Tasks:
 
 
 class TaskCall:
-    """A call whose handler runs in a task. It starts with the first request message.
+    """A gRPC call that is served by a coroutine, which starts at the first request message.
 
     The task is cancelled when the call is. At most one message waits to be read; until then, the
     client's flow-control window stays closed.
