@@ -144,7 +144,10 @@ def usage_line(error: click.UsageError) -> str:
 
 
 def hint_for(error: click.NoSuchOption) -> str:
-    """Return a hint if the unknown option is probably a value or part of a child command."""
+    """Return a hint to use ``--`` if the unknown option looks like an argument, otherwise "".
+
+    The argument may be a negative number, or an option of the command that is to be run.
+    """
     if error.option_name[1:2].isdigit():
         return "; a value that begins with a dash goes after --"
     if error.ctx and any(one.name == "command" for one in error.ctx.command.params):

@@ -118,7 +118,7 @@ class Settings:
 
     @property
     def endpoints_given(self) -> bool:
-        """Whether the endpoints differ from the default."""
+        """Whether the configured endpoints differ from the default endpoints of ``kvorum up``."""
         return self.endpoints_or_default != DEFAULT_ENDPOINTS
 
     @property
@@ -418,7 +418,7 @@ class Number(_IntegerType):
 
 
 class Seconds(_FloatType):
-    """A duration in seconds: positive (or 0 if `zero` is set) and at most `most`."""
+    """A click type for a positive duration of at most `most` seconds. `zero` also allows 0."""
 
     name = "seconds"
 
@@ -493,7 +493,7 @@ class CommandGroup(click.Group):
             raise OutputClosed from None
 
     def invoke(self, context: click.Context) -> Any:
-        """Run the command, converting a broken pipe as in `make_context`."""
+        """Run the command. Raise `OutputClosed` on a broken pipe, which click would intercept."""
         try:
             return super().invoke(context)
         except BrokenPipeError:

@@ -69,7 +69,11 @@ Twin = Callable[[B, LoopThread], W]
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
-    """Create a blocking method that binds the async `method` to its arguments and calls `run`."""
+    """Create a wrapper method with the name, signature and docstring of the async `method`.
+
+    The wrapper binds its arguments to `method` and passes the bound call to `run`, which executes
+    it. Callable arguments are wrapped so that they run in the calling thread.
+    """
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
         given = [in_caller(value) if callable(value) else value for value in args]
@@ -88,7 +92,10 @@ def blocking(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, B]], twin: Twin[B, W]
 ) -> Method[A, P, W]: ...
 def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Create a blocking version of a coroutine method. `twin` makes the result blocking too."""
+    """Create a blocking version of the coroutine method `method`.
+
+    If `twin` is given, it converts the result to a blocking wrapper.
+    """
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         answer = self._thread.run(call)
@@ -101,9 +108,10 @@ def acquiring(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
     release: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
-    """Wrap a method that acquires something unless it returns False.
+    """Create a blocking version of a method that acquires a resource, such as `Lock.acquire`.
 
-    If the thread is interrupted after the acquisition, `release` releases it.
+    A result of False means that nothing was acquired. If the thread is interrupted after the
+    acquisition, `release` releases it.
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
@@ -114,7 +122,7 @@ def acquiring(
 
 
 def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
-    """Wrap a method that releases something.
+    """Create a blocking version of a method that releases a resource, such as `Lock.release`.
 
     The first interrupt waits for the release instead of cancelling it; a second one does not wait.
     """
@@ -155,7 +163,7 @@ def plain(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]: ...
 @overload
 def plain(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]: ...
 def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Wrap a synchronous method. It still runs in the loop's thread."""
+    """Create a wrapper that calls the non-async `method` in the event loop's thread and waits."""
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         async def awaited() -> Any:
@@ -176,7 +184,7 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
 
 
 class Attribute(Protocol[T_co]):
-    """The static type of a property created by `attribute`."""
+    """The type that type checkers see for a property that the `attribute` function creates."""
 
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
 
@@ -186,9 +194,10 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Wrap a property. Type checkers see `Lock.token` as a function of a `Lock`.
+    """Create a wrapper property that reads the property `of` from the wrapped async object.
 
-    The property is read in the caller's thread, so it must not modify anything or wait.
+    Type checkers see an argument such as `Lock.token` as a function that takes a `Lock`. The
+    property is read in the caller's thread, so it must not modify anything or wait.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -242,7 +251,7 @@ _exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
 
 
 class _Exit:
-    """The descriptor that provides `__exit__` for a wrapper.
+    """A descriptor that provides the `__exit__` method of a blocking context manager.
 
     A `with` statement looks up `__exit__` before entering, calls it after the block, and then drops
     it. If a signal handler raises at the very start of that call, none of it runs. A weak reference
@@ -265,7 +274,7 @@ class _Exit:
 
 
 class BlockingContext(Blocking[C_co]):
-    """The wrapper for an async context manager whose `__aenter__` returns itself."""
+    """The blocking wrapper for an async context manager whose `__aenter__` returns `self`."""
 
     def __enter__(self) -> Self:
         block = getattr(_begun, "block", None)
@@ -287,7 +296,7 @@ class BlockingContext(Blocking[C_co]):
             error: BaseException | None,
             traceback: TracebackType | None,
         ) -> bool | None:
-            """The static signature of the `_Exit` descriptor below."""
+            """Exit the block. This stub is for type checkers; `_Exit` implements the method."""
 
     else:
         __exit__ = _Exit()

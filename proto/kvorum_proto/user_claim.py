@@ -11,7 +11,10 @@ NAME_BYTES_MAX = 100
 
 
 def claim_of(user: str) -> str:
-    """Return the placeholder token that names `user` without authenticating that user."""
+    """Return the string that a client sends instead of a token to state that it is `user`.
+
+    The string is not proof of identity.
+    """
     return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
 
 

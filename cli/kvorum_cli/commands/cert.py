@@ -57,7 +57,10 @@ def cert(context: click.Context) -> None:
 
 
 def _options(days: int) -> Decorator:
-    """Return a decorator that adds the options shared by the issuing commands."""
+    """Return a decorator that adds the options of the commands that issue certificates.
+
+    `days` is the default validity period.
+    """
 
     def add(function: Callable[..., Any]) -> Callable[..., Any]:
         for option in (

@@ -109,7 +109,10 @@ async def query_nodes(
 
 
 def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
-    """Build a `NodeView` per node from the responses and names, both keyed by address."""
+    """Return one `NodeView` per node, sorted by name.
+
+    `asked` maps each queried address to its status or error, and `names` maps it to a node name.
+    """
     views: dict[int | str, NodeView] = {}
     statuses = [answer for answer in asked.values() if isinstance(answer, NodeStatus)]
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
@@ -244,7 +247,10 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
 
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
-    """Keep the last `keep` revisions; return the oldest one of each group that had more."""
+    """Compact each group's history to its last `keep` revisions.
+
+    Return the oldest remaining revision of each group that had at least `keep` revisions.
+    """
     compacted = {}
     for group in groups:
         oldest = await client.current_revision(group=group) - keep + 1

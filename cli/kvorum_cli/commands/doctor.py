@@ -135,7 +135,10 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
 
 
 async def _may_list_transactions(client: AsyncClient) -> bool:
-    """Return whether the user may list transactions, so that no denial fills the audit log."""
+    """Return whether the user has permission to list transactions.
+
+    The caller checks this first, because a denied request would be written to the audit log.
+    """
     try:
         identity = await client.whoami()
     except Malformed:  # nodes of release 0.2 cannot report it

@@ -89,7 +89,7 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Hold a lock or leadership for the duration of the block.
+    """Acquire the lock or leadership `wanted`, and release it when the `async with` block ends.
 
     While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
     or if it is held and `wait` is false.

@@ -424,7 +424,10 @@ def _wait_for(missing: Callable[[Membership], str], done: str) -> None:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Show progress until `missing` returns an empty string, then print `done`."""
+    """Poll the membership and show progress until a change is complete, then print `done`.
+
+    `missing` describes the remaining work, or returns an empty string if there is none.
+    """
     line = ProgressLine()
     while what := missing(await client.membership()):
         reasons = await _reasons(client)

@@ -176,7 +176,10 @@ def remove_role(name: str) -> None:
 
 
 def _permission_options(of_users: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Return a decorator that adds the permission options; `of_users` is --to or --from."""
+    """Return a decorator that adds the arguments and options of ``role grant`` and ``role revoke``.
+
+    `of_users` is the name of the option that lists users: ``--to`` or ``--from``.
+    """
     options = (
         click.argument("name", metavar="ROLE"),
         click.argument("key", required=False),
@@ -439,7 +442,10 @@ def _check_admin_role(accounts: Accounts, admin: str) -> None:
 
 
 async def _proved_name(client: AsyncClient) -> str:
-    """Return the user that the caller will be once auth is enabled; empty if there is none."""
+    """Return the user name that the client's credentials authenticate, or "" if there is none.
+
+    The client will act as this user once auth is enabled.
+    """
     try:
         return (await client.whoami()).user
     except Malformed:  # nodes of release 0.2 cannot report it

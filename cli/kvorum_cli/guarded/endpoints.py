@@ -56,12 +56,16 @@ class ClusterEndpoints:
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Record the members that `client` knows. This waits only until its first connection."""
+        """Store the member addresses that `client` knows. Wait only if it has never connected."""
         self.learn(one for part in await client.partitions() for one in part.replicas)
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Refresh the members when the client first connects and on exit, without blocking."""
+        """Update the stored member addresses while an `async with` block runs.
+
+        They are updated in the background when `client` first connects, and again when the block
+        ends. Neither update waits for an unreachable cluster.
+        """
         has_reached = False
 
         async def first_refresh() -> None:
@@ -82,7 +86,7 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Acquire a lock or job with the context manager `taking`, then refresh the members."""
+        """Enter `taking`, which acquires a lock or job, then update the stored member addresses."""
         async with self.following(client), taking as held:
             await self.refresh(client)
             yield held

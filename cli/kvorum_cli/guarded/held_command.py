@@ -68,7 +68,7 @@ class Schedule(NamedTuple):
 
 
 class Held(Protocol):
-    """The interface of an SDK lock, leadership or job."""
+    """The properties that the SDK's `Lock`, `Leadership` and `Job` classes have in common."""
 
     @property
     def lost(self) -> asyncio.Event:

@@ -17,7 +17,10 @@ CANNOT_RUN = 126
 
 
 def wait(pipe: int) -> dict[str, str] | None:
-    """Read the command's environment variables, or return None if it must not run."""
+    """Wait for the parent to send the command's environment variables on `pipe`, and return them.
+
+    Return None if the pipe closes without data, which means that the command must not run.
+    """
     with open(pipe, "rb") as file:
         text = file.read()
     return json.loads(text) if text else None

@@ -82,10 +82,11 @@ def end(leader: int, marker: str, until: float) -> None:
 
 
 def groups_below(leader: int, marker: str = "") -> set[int]:
-    """Return the process groups of `leader`, its descendants and the processes with `marker`.
+    """Return the process groups of the process `leader` and of its descendants.
 
-    Jobs of an interactive shell and commands under ``timeout`` have their own groups. Daemons that
-    started a new session and processes of other users cannot be reached.
+    Processes that have `marker` in their environment count as descendants. Jobs of an interactive
+    shell and commands under ``timeout`` have their own groups. Daemons that started a new session
+    and processes of other users cannot be reached.
     """
     return {leader, *process_tree_of([leader], marker).values()}
 

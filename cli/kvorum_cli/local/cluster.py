@@ -126,7 +126,10 @@ class Manifest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wanted:
-    """The options of ``kvorum up``. None selects the existing or default value."""
+    """The options given to ``kvorum up``.
+
+    An option that is None takes the existing cluster's value, or else the default.
+    """
 
     nodes: int | None = None
     base_port: int | None = None
@@ -287,7 +290,10 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Grow to `nodes` nodes and start the `newcomers` that are not running, or raise Stop."""
+        """Extend the manifest to `nodes` nodes, and start the `newcomers` that are not running.
+
+        Raise Stop on failure.
+        """
         self.manifest = self.manifest.grown(nodes)
         running = {node.name for node in self.running()}
         self.start(node for node in newcomers if node.name not in running)
@@ -498,7 +504,7 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Return whether any node has data or is running, which fixes the cluster's options."""
+        """Return whether any node has data or is running, so that the options cannot change."""
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 

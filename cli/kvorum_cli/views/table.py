@@ -107,7 +107,10 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """Return a one-line summary of the cluster, followed by the strings in `places`."""
+    """Return one line with the version, cluster ID, protocol and partition count.
+
+    The strings in `places` are appended as further fields.
+    """
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
@@ -149,7 +152,7 @@ def node_table(views: Iterable[NodeView]) -> Table:
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A member, or a node that is expected, as ``kvorum member list`` shows it."""
+    """One row of ``kvorum member list``: a member, or a node that was added but has not joined."""
 
     name: str
     address: str

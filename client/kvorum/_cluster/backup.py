@@ -341,7 +341,7 @@ class _Backup:
 
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
-    """Return an empty replacement for a lost partition.
+    """Return the backup record of an empty group, to stand in for a partition whose data is lost.
 
     Its last position is unknown, so it continues from the highest position of the other groups.
 

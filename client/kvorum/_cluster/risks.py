@@ -148,7 +148,7 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
 
 
 def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
-    """Yield a risk if the least recently saved partition has no recent backup."""
+    """Yield a warning if any partition has never been backed up, or not recently."""
     saved: dict[int, float] = {}
     for node in cluster.nodes:
         for one in node.groups:

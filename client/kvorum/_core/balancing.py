@@ -33,13 +33,19 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing on a new route for stale reads, starting at a random node."""
+        """Enable load balancing on the new stale-read `route`, unless the mode is "sticky".
+
+        The round-robin order starts at a random node.
+        """
         if self._spreads:
             route.is_spread = True
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the unconnected replicas of `route` that are healthy or due for a probe."""
+        """Return the disconnected replicas of the route's group to which the client should connect.
+
+        These are the healthy replicas, and the failed ones that are due for a test request.
+        """
         return [
             link
             for link in self._directory.replicas(route.group)
@@ -47,9 +53,10 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield the nodes for the queued requests, setting `route.share` to the count for each.
+        """Distribute the requests queued in `route` among the healthy replicas.
 
-        Stops when the route is empty or no node is healthy.
+        Yield each chosen node's connection, after setting `route.share` to the number of requests
+        that the node should get. Stops when the route is empty or no node is healthy.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
@@ -67,7 +74,10 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Yield `targets` ordered by load, with ties in the round-robin order of `links`."""
+        """Yield each of `targets`, least loaded first, after setting its number of requests.
+
+        The number is stored in `route.share`. Ties follow the round-robin order of `links`.
+        """
         positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
         targets = sorted(targets, key=lambda link: (loads[link], positions[link]))
@@ -81,7 +91,10 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Mark nodes that leave the slow `calls` unanswered as suspect; requeue the calls."""
+        """Requeue each of the slow `calls` if all nodes that it was sent to are unresponsive.
+
+        Unresponsive nodes are marked as suspect.
+        """
         for call in calls:
             for link in call.carriers:
                 if not link.suspect and now - link.received_at > SILENCE_SECONDS + link.round_trip:
@@ -98,7 +111,10 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Return whether an ejected node is due for a test request, and record that one is sent."""
+    """Return whether a node that is excluded after failures is due for a test request.
+
+    If so, also record that the test request is being sent.
+    """
     rejection = route.rejections.get(link)
     ejections = [one for one in (link.health, rejection) if one is not None and not one.is_good]
     if not ejections or not all(health.may_be_probed(now) for health in ejections):
@@ -109,7 +125,7 @@ def _probe(route: Route, link: Link, now: float) -> bool:
 
 
 def fair_share(count: int, loads: Sequence[int]) -> int:
-    """Return how many of `count` requests to give the first node to even out the load.
+    """Return how many of `count` requests the least loaded node should get to balance the load.
 
     `loads` lists the loads of all nodes in ascending order.
 

@@ -34,7 +34,10 @@ SESSION_WINDOW_MAX = 4096
 
 
 class Promise(Protocol):
-    """Receives a result, like `asyncio.Future`. `done` is true once there is no waiter."""
+    """The part of the `asyncio.Future` interface through which a call delivers its result.
+
+    `done` returns True once the caller no longer waits for the result.
+    """
 
     def done(self) -> bool: ...
 
@@ -44,7 +47,7 @@ class Promise(Protocol):
 
 
 class Outcome:
-    """A minimal future that stores its result, for the dispatcher's own calls and for tests."""
+    """A minimal future that needs no event loop, for internal requests and for tests."""
 
     __slots__ = ("_done", "error", "result")
 
@@ -111,7 +114,7 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a completed copy of this call, which absorbs a response that is to be ignored."""
+        """Return a copy of this call that is marked as complete, so its response is ignored."""
         settled = copy(self)
         settled.promise = Outcome()
         settled.promise.set_result(None)
@@ -119,7 +122,7 @@ class Call:
 
 
 class QueryCall(Call):
-    """A read, which can always be retried."""
+    """A read request. It has no side effects, so it is always safe to retry."""
 
     __slots__ = ("query",)
 
@@ -142,7 +145,11 @@ class QueryCall(Call):
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """Prepare a retry after LOCKED. The first arrival time is kept, to skip newer locks."""
+        """Prepare to retry a read that was rejected because a transaction had locked its keys.
+
+        The retry carries the time at which the first attempt arrived, so that it does not wait for
+        locks that were acquired later.
+        """
         if not self.query.asked_at and error.log_time:
             query = wire.Query()
             query.CopyFrom(self.query)  # other calls may share this message
@@ -151,11 +158,13 @@ class QueryCall(Call):
 
 
 class CommandCall(Call):
-    """A write. `encoded` is empty until it is first sent, and `sequence` is 0 without a session.
+    """A write request, with the state that is needed to retry it.
 
-    A `repeatable` command may be resent when a carrier is lost. That is safe with a session,
-    because the group recognizes the sequence and returns the stored result. An `urgent` command,
-    such as a lease renewal, has priority in the client and in the node.
+    `encoded` is empty until the request is first sent. `sequence` is its number in the client
+    session, or 0 without a session. A `repeatable` command may be resent when a carrier is lost.
+    That is safe with a session, because the group recognizes the sequence and returns the stored
+    result. An `urgent` command, such as a lease renewal, has priority in the client and in the
+    node.
     """
 
     __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
@@ -184,7 +193,7 @@ class CommandCall(Call):
 
     @property
     def maybe_applied(self) -> bool:
-        """Whether a copy is in flight or was lost, so that the write may have been applied."""
+        """Whether the write may have been applied, because an attempt is in flight or was lost."""
         return self.uncertain or bool(self.carriers)
 
     def encode_with(self, session: ClientSession) -> None:
@@ -208,16 +217,20 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Detach a command that never reached the log from its session, to use a new one."""
+        """Detach this command from its session, so that it can be resent in a new one.
+
+        The command must not have reached the log.
+        """
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
         self.sequence = 0
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """Prepare a retry under a new sequence, because the session would repeat the rejection.
+        """Prepare to retry a rejected command under a new sequence number.
 
-        Copies that are still in flight can only get the same rejection, and are ignored.
+        With the old number, the cluster would return the stored rejection again. Copies that are
+        still in flight can only get the same rejection, and are ignored.
         """
         if self.session is None:
             return
@@ -233,7 +246,7 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Create the command that opens a session for `waiting`."""
+    """Create a `SessionOpen` request with the same group and deadline as the command `waiting`."""
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
     deadline, timeout = waiting.deadline, waiting.timeout
@@ -243,7 +256,7 @@ def session_opening(waiting: CommandCall) -> CommandCall:
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """Return the session that `opening` created for the user `principal`."""
+    """Build a `ClientSession` for the user `principal` from the completed request `opening`."""
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
     assert isinstance(answer, OpenedSession), "SessionOpen is answered with a session"

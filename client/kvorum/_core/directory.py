@@ -84,9 +84,10 @@ class Directory:
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove idle endpoints that no source lists any more, and return their links.
+        """Remove the idle endpoints that are no longer needed, and return their links.
 
-        The caller must remove these links from its routes.
+        An endpoint is needed while it is configured, is a member or is listed in DNS. The caller
+        must remove these links from its routes.
         """
         if not self._may_forget:
             return []
@@ -129,7 +130,7 @@ class Directory:
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Return the links with the lowest DNS priority, and those that DNS does not list."""
+        """Return the `links` with the lowest SRV priority value, plus those without a priority."""
         priorities = self._priorities
         if not priorities:
             return links
@@ -178,7 +179,10 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Sort recently silent nodes last, because trying one costs a probe timeout."""
+            """Return a sort key that puts recently unresponsive nodes last.
+
+            Trying such a node may cost a timeout. Among equals, nodes with a replica come first.
+            """
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
             return link.is_avoided(now), has_no_replica
@@ -219,7 +223,10 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Direct `route` to a reported leader if that is reachable; return whether it is."""
+        """Send the requests of `route` to the reported leader `address`, if it is reachable.
+
+        Return whether the route now points to that address.
+        """
         if not address or route.any_replica:
             return False
         leader = self.link(address)

@@ -85,7 +85,10 @@ class Dispatcher:
     # --- Shell interface ---
 
     def route(self, group: int, *, any_replica: bool = False) -> Route:
-        """Return the request queue of `group`; `any_replica` selects the one for stale reads."""
+        """Return the `Route` that queues requests for `group`, creating it if necessary.
+
+        With `any_replica`, return the group's separate route for stale reads.
+        """
         key = (group, any_replica)
         route = self._routes.get(key)
         if route is None:
@@ -106,11 +109,15 @@ class Dispatcher:
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """Return the sessions to close before the client closes its streams."""
+        """Return each open client session with its route, so that the client can close them."""
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections to open. Report each result through `opened` or `broken`."""
+        """Return the links to connect now.
+
+        The caller must call `opened` for each connection that succeeds, and `broken` for each that
+        fails.
+        """
         links, self._to_open = self._to_open, []
         return links
 
@@ -143,7 +150,7 @@ class Dispatcher:
         call.route.enqueue(call)
 
     def give_up(self, call: Request) -> None:
-        """Abandon a call. A copy may still be in flight."""
+        """Stop tracking and retrying `call`. If it was already sent, it may still be applied."""
         self.pending.give_up(call)
 
     def abandon(self, error: KvorumError) -> None:
@@ -216,7 +223,7 @@ class Dispatcher:
         requeue(to_resend)
 
     def unauthenticated(self, reason: str) -> None:
-        """Fail all calls after a node rejected the credentials, unless another accepted them."""
+        """Fail all calls because a node rejected the credentials, unless another is connected."""
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
@@ -265,7 +272,7 @@ class Dispatcher:
                     self._session_opened(route)
 
     def tick(self, now: float) -> None:
-        """Requeue due retries, fail calls past their deadline, and leave unresponsive nodes."""
+        """Requeue due retries, fail calls past their deadline, and stop using silent nodes."""
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:
@@ -330,7 +337,10 @@ class Dispatcher:
             yield target
 
     def _ready_target(self, route: Route, now: float) -> Link | None:
-        """Return the ready link for `route`, or None while connecting or backing off."""
+        """Return the connection to send the requests of `route` on, or None if none is usable yet.
+
+        Choose a node and start connecting to it if necessary.
+        """
         target = route.target
         if target is None:
             if now < route.search_at:
@@ -350,7 +360,10 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Encode a command, with a sequence if sessions are on; return False if it must wait."""
+        """Encode a command, with the next sequence number if the client uses sessions.
+
+        Return False if the command must wait for a session to open or to have capacity.
+        """
         if not self.has_sessions:
             call.encode_alone(repeatable=False)
         else:

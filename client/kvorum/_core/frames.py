@@ -58,7 +58,10 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Append a frame to the node's batch; if the batch was full, return it for sending."""
+        """Append `frame` to the batch for `link`, and return empty bytes.
+
+        If the frame does not fit, start a new batch with it and return the old batch for sending.
+        """
         waiting = self._frames.get(link)
         if waiting is None:
             self._frames[link] = frame

@@ -151,7 +151,7 @@ class Link:
         return lost
 
     def disown(self, call: Request) -> None:
-        """Ignore the responses to all copies of `call` that are in flight on this link."""
+        """Ignore any future response to `call` that arrives on this connection."""
         for number, carried in self.in_flight.items():
             if carried is call:
                 self.in_flight[number] = call.settled_copy()
@@ -161,7 +161,7 @@ class Link:
         return f"{self.address} {self.condition()}"
 
     def condition(self) -> str:
-        """Describe the state without the address."""
+        """Describe the connection state, such as "connected", without the address."""
         match self.state:
             case LinkState.READY if self.suspect:
                 return "does not answer"

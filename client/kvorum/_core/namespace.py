@@ -20,7 +20,9 @@ NAMESPACE_BYTES_MAX = 256
 
 
 class Namespace:
-    """Adds and strips the prefix. Outgoing messages are copied, because callers reuse them.
+    """Adds a namespace's key prefix to requests and strips it from responses.
+
+    Outgoing messages are copied, because callers reuse them.
 
     >>> Namespace("team-a").key(b"greeting"), Namespace("team-a").range(b"\\x01", b"\\x00")
     (b'team-a/greeting', (b'team-a/\\x01', b'team-a0'))
@@ -63,7 +65,10 @@ class Namespace:
         return key if key.startswith(RESERVED) else key[self._length :]
 
     def _contains(self, key: bytes) -> bool:
-        """Return whether a cluster key, or the recipe that it belongs to, is in the namespace."""
+        """Return whether `key`, as stored in the cluster, belongs to this namespace.
+
+        For the internal key of a lock, queue or other recipe, the recipe's name is checked.
+        """
         if key.startswith(RESERVED):
             key = b"".join(key.split(b"\x00", 3)[2:3]).removeprefix(b"{")
         return key.startswith(self.prefix)

@@ -13,7 +13,10 @@ EJECTION_RESET_SECONDS = 30.0
 
 
 class NodeHealth:
-    """The ejection state of one node. `now` is a monotonic time in seconds."""
+    """Tracks whether a node is ejected (excluded from load balancing) because it has failed.
+
+    `now` is a monotonic time in seconds.
+    """
 
     __slots__ = ("_ejections", "_restored_at", "_until", "is_good")
 
@@ -25,7 +28,7 @@ class NodeHealth:
         self._restored_at = 0.0
 
     def eject(self, now: float) -> None:
-        """Record a failure. Failures during an ejection are ignored.
+        """Exclude the node from load balancing after a failure, unless it is still in its backoff.
 
         >>> health = NodeHealth()
         >>> health.eject(100.0)
@@ -42,15 +45,15 @@ class NodeHealth:
         self._until = now + min(pause, EJECTION_SECONDS_MAX)
 
     def may_be_probed(self, now: float) -> bool:
-        """Return whether the node is ejected and due for a probe."""
+        """Return whether the node is excluded after a failure and is due for a test request."""
         return not self.is_good and now >= self._until
 
     def probe(self, now: float) -> None:
-        """Record that a probe was sent. It counts as a failure until the node responds."""
+        """Record that a test request was sent. It counts as a failure until the node responds."""
         assert self.may_be_probed(now), "it is not time for a probe"
         self.eject(now)
 
     def restore(self, now: float) -> None:
-        """Record a successful response."""
+        """Include the node in load balancing again, because it has responded successfully."""
         if not self.is_good:
             self.is_good, self._until, self._restored_at = True, 0.0, now

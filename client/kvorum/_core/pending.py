@@ -8,9 +8,10 @@ PENDING_CALLS_MAX = 65_536
 
 
 class PendingCalls:
-    """The unfinished calls in submission order, which bulk failures and retries preserve.
+    """A client's unfinished calls, in submission order.
 
-    A settled call is removed immediately. Queues and links drop it lazily.
+    Calls that are failed or retried together are processed in that order. A settled call is removed
+    immediately. Queues and links drop it lazily.
     """
 
     __slots__ = ("calls",)
@@ -32,7 +33,7 @@ class PendingCalls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
     def give_up(self, call: Request) -> None:
-        """Remove a call that has no waiter. A copy may still be in flight."""
+        """Remove a call whose caller no longer waits. If it was sent, it may still be applied."""
         self.calls.pop(call, None)
         if isinstance(call, CommandCall) and call.session is not None:
             call.session.finish(call.sequence)
@@ -71,9 +72,10 @@ class PendingCalls:
         assert not self.calls, "a closed client has no calls"
 
     def expire(self, session: ClientSession) -> None:
-        """Mark a session as expired and detach its calls that cannot have been applied.
+        """Mark `session` as expired, so that its commands are resent in a new session where safe.
 
-        The other calls learn of the expiry from their own responses.
+        This applies only to commands that cannot have been applied. The other calls learn of the
+        expiry from their own responses.
         """
         session.expired = True
         for call in self.calls:

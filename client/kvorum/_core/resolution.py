@@ -23,7 +23,7 @@ ZERO_WEIGHT = 0.01
 
 
 class _NameState:
-    """The cached state of one name."""
+    """The cached DNS records of one name, and the state of its lookups."""
 
     __slots__ = ("due_at", "error_text", "failures", "is_in_flight", "records", "started_at")
 
@@ -56,7 +56,7 @@ class Resolution:
         return due
 
     def reset(self) -> None:
-        """Discard the lookups in flight and make all names due."""
+        """Discard the DNS lookups in flight, and schedule every name to be resolved again."""
         for known in self._names.values():
             known.is_in_flight, known.due_at = False, float("-inf")
 

@@ -37,9 +37,10 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """The protobuf oneof field (`arm`) that a response must have, and the function to decode it.
+    """Describes how to decode the response to one kind of request.
 
-    With `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
+    `arm` is the protobuf oneof field that the response must have, and `decode` converts it. With
+    `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
     Transactions turn this off, because they must release their own locks first. `request` is the
     name of the request in error messages, if it differs from `arm`.
     """

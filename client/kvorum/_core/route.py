@@ -122,7 +122,11 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that `link` has responded for the group."""
+        """Record that the node of `link` has served a request for this group.
+
+        It becomes the destination for further requests, unless the route is load balanced or
+        already has a trusted destination.
+        """
         if self.is_spread:
             link.health.restore(now)
             if link in self.rejections:

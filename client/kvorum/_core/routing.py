@@ -17,7 +17,9 @@ CATALOG_GROUP = 0
 
 
 def share_a_tag(start: bytes, range_end: bytes) -> bool:
-    """Return whether all keys in `[start, range_end)` share a prefix that contains a tag.
+    """Return whether all keys in `[start, range_end)` have a common prefix with a `{tag}` in it.
+
+    Such keys are all in the same partition.
 
     >>> share_a_tag(b"user/{42}", b"user/{42~"), share_a_tag(b"user/{42}/a", b"user/{42}/c")
     (True, True)

@@ -22,9 +22,10 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 
 
 class Paged(AsyncIterator[T]):
-    """An async iterator over items that also exposes its `pages` to blocking iterators.
+    """An async iterator over items that are fetched in pages.
 
-    A page is iterated by its consumer, which may run outside the loop's thread.
+    Blocking iterators use `pages` directly, to fetch a whole page at a time. A page is iterated by
+    its consumer, which may run outside the loop's thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:

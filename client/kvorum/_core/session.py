@@ -55,7 +55,7 @@ class ClientSession:
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Return whether new commands may use this session. Retries always may.
+        """Return whether new commands may use this session. Retried commands can always use it.
 
         The group expires a session after its idle timeout in log time. Log time can run ahead of
         the client's clock by at most an election timeout per turn. The client counts from when it
@@ -83,7 +83,10 @@ class ClientSession:
         self._waiting.discard(sequence)
 
     def answered(self, sequence: int, sent_at: float) -> None:
-        """Record a response, which proves that the session was alive at `sent_at`."""
+        """Record the response to the command `sequence`, which was sent at `sent_at`.
+
+        The response proves that the session had not expired at that time.
+        """
         self.finish(sequence)
         if sent_at > self.used_at:
             self.used_at = sent_at

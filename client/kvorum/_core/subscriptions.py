@@ -58,10 +58,11 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Return the next event from `taken`, or None, and mark the previous one as processed.
+        """Pop the next event that was handed to the consumer (`taken`), or return None.
 
-        One thread may call this concurrently with the loop. A signal handler cannot make it lose an
-        event, because Python runs handlers only after calls and this method makes none.
+        This also marks the previously returned event as processed. One thread may call this
+        concurrently with the loop. A signal handler cannot make it lose an event, because Python
+        runs handlers only after calls and this method makes none.
         """
         self.last_feed = None
         if not self.taken:
@@ -170,7 +171,7 @@ class NodeFeeds:
         self.begin(0.0)
 
     def begin(self, now: float) -> None:
-        """Reset the state for a new stream."""
+        """Clear the subscriptions and pending messages, because a new stream to the node starts."""
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
         self.cancelled: list[int] = []
@@ -225,7 +226,10 @@ class NodeFeeds:
         self.wake_listeners(notification.group)
 
     def wake_listeners(self, group: int | None = None) -> None:
-        """Wake the waiters for `group`, or all waiters if it is None (the stream has ended)."""
+        """Wake the tasks that wait for a progress notification of `group`, or of any group if None.
+
+        None is passed when the stream has ended.
+        """
         listeners, self.listeners = self.listeners, []
         for wanted, promise in listeners:
             if group not in (None, wanted):

@@ -83,9 +83,10 @@ class WatchRegistry:
     # --- Readers ---
 
     def begin(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch from one message per group, each with a start revision.
+        """Start a watch and return its event buffer.
 
-        Raises `Busy` if the client has too many watches, and `LimitExceeded`.
+        `creates` has one `WatchCreate` request per group, each with a start revision. Raises `Busy`
+        if the client has too many watches, and `LimitExceeded`.
         """
         if (size := max(create.ByteSize() for create in creates)) > REQUEST_BYTES_MAX:
             raise too_large("watch", size)
@@ -144,7 +145,11 @@ class WatchRegistry:
             self._wait(feed)
 
     def request_progress(self, feed: Feed, promise: Promise) -> None:
-        """Request a progress notification; complete `promise` on arrival or disconnection."""
+        """Ask the node that serves the subscription `feed` for a progress notification.
+
+        `promise` is completed when the notification arrives or the stream ends, or immediately if
+        no node serves the subscription.
+        """
         stream = feed.carrier
         if stream is None:
             promise.set_result(None)
@@ -153,7 +158,7 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return the revision at which a new watch would resume, by group.
+        """Return, for each group, the revision from which a new watch would continue this one.
 
         The last event delivered counts as processed only when the next one is requested.
         """
@@ -165,7 +170,7 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return when the least recently active node of this watch last sent a frame."""
+        """Return the time since which at least one node of this watch has sent nothing."""
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -177,7 +182,11 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections to open. Report each result through `opened` or `broken`."""
+        """Return the links to connect now.
+
+        The caller must call `opened` for each connection that succeeds, and `broken` for each that
+        fails.
+        """
         links, self._to_open = self._to_open, []
         return links
 
@@ -231,7 +240,7 @@ class WatchRegistry:
         self._streams[link.address].wake_listeners()
 
     def unauthenticated(self, reason: str) -> None:
-        """End all watches after a node rejected the credentials, unless another accepted them."""
+        """End all watches because a node rejected the credentials, unless another is connected."""
         if not any(one.link.state is LinkState.READY for one in self._streams.values()):
             self.abandon(Unauthenticated(reason))
 
@@ -271,7 +280,10 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Do nothing: watches have no deadlines, and a silent node is probed before it is left."""
+        """Ignore an event loop stall, because watches have no deadlines to extend.
+
+        A stall cannot cause a disconnect either, because a silent node is probed first.
+        """
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
         reader = feed.reader

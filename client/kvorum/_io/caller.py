@@ -96,7 +96,7 @@ class Caller:
     async def revisions(
         self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
     ) -> dict[int, int]:
-        """Return a revision of each group that includes all acknowledged writes to the range.
+        """Return each group's current revision, which covers all acknowledged writes to the range.
 
         The query reads the range itself, so it waits for the locks of a committed transaction whose
         outcome has not reached the group yet.
@@ -111,7 +111,10 @@ class Caller:
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: float | None) -> int:
-        """Estimate the replicated clock of `group` in ms, querying its leader if needed."""
+        """Estimate the group's log time, the replicated clock that log entries carry, in ms.
+
+        Query the leader if it has not reported the time recently.
+        """
         route, loop = self.dispatcher.route(group), self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:
             query = Query()
@@ -214,7 +217,7 @@ class Caller:
         ignore_error(future)
 
     async def finish(self, pending: Pending[T]) -> T:
-        """Wait for one call, and abandon it if the wait is cancelled."""
+        """Wait for the result of one call. If the wait is cancelled, stop retrying the call."""
         call, future = pending
         try:
             return await future
@@ -253,9 +256,10 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Run a call for each of `subjects`, `STEP_CALLS_MAX` at a time, and return the results.
+        """Call `start` for each of `subjects` to send a request, and return all results.
 
-        Errors are raised as in `finish_all`. A failed step ends the method.
+        The requests are sent in steps of at most `STEP_CALLS_MAX`. Errors are raised as in
+        `finish_all`. A failed step ends the method.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):
@@ -294,7 +298,10 @@ class Caller:
 
 
 def first_error(errors: Sequence[BaseException]) -> BaseException:
-    """Return the first UnknownOutcome, which no definite error may hide, or the first error."""
+    """Return the first `UnknownOutcome` in `errors`, or else the first error.
+
+    `UnknownOutcome` has priority, because the caller must learn that a write may have been applied.
+    """
     return next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
 
 

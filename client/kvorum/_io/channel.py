@@ -75,7 +75,10 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """The client's end of an open stream; see `kvorum_proto/wire/stream.py`."""
+    """The client's end of an open frame stream, with async methods to read and write frames.
+
+    See `kvorum_proto/wire/stream.py`.
+    """
 
     async def read(self) -> bytes | None:
         """Return the next frame, or None at the end of the stream. Raises `StreamBroken`."""
@@ -92,7 +95,10 @@ class Dialled(Protocol):
 
 @runtime_checkable
 class DirectStream(Protocol):
-    """An open stream that can transfer frames without a task; see `kvorum_proto/wire/stream.py`."""
+    """A frame stream that can send without awaiting and deliver received frames to a callback.
+
+    This avoids a switch to a reader or writer task. See `kvorum_proto/wire/stream.py`.
+    """
 
     is_full: bool
 
@@ -148,7 +154,7 @@ class Stream:
 
     @property
     def connection(self) -> DirectStream | None:
-        """The connection, if it can transfer frames without a task; None before the first write."""
+        """The underlying `DirectStream`; None before the first write or with other transports."""
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None
 

@@ -24,7 +24,7 @@ class CommitBudget:
 
     @property
     def last_start(self) -> float:
-        """The latest time of the event loop at which a commit may start."""
+        """The latest event loop time at which a commit can start and still meet the deadline."""
         if self._commit_seconds is None:
             return self.deadline
         # A rejected commit may have ended after the first of its two rounds.

@@ -90,7 +90,10 @@ class Connections:
             pump.check_loop()
 
     def _leave_closed_loop(self) -> None:
-        """Reset the connections if their event loop is closed."""
+        """Discard the connections and watches if their event loop is closed.
+
+        The client can then be used on another event loop.
+        """
         pump = self._pump or self._watch_pump
         if pump is None or not pump.loop.is_closed():
             return

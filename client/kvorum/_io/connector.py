@@ -78,7 +78,7 @@ class Connector:
         return await self._dial(address, method, last, token)
 
     def names_of(self, address: str) -> tuple[str, ...]:
-        """Return the server names to try for `address`; an empty name means its own host."""
+        """Return the TLS server names to try for `address`; "" stands for the host in `address`."""
         return (*self._names.get(address, ()), "")
 
     async def _dial(self, address: str, method: str, server_name: str, token: str) -> Dialled:
@@ -95,7 +95,7 @@ class Connector:
             raise
 
     async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
-        """Resolve `name`, and record the host names to verify for its addresses.
+        """Resolve `name`, and record the TLS server names to accept for each resulting address.
 
         Certificates may not list IP addresses. The name that the user configured is always
         accepted, without its SRV labels. Names from DNS responses are accepted only with a private

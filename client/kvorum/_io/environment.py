@@ -46,7 +46,7 @@ class Environment:
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
     ) -> "Environment":
-        """Return a copy whose streams use the given transport, TLS settings and login."""
+        """Return a copy of this environment that connects with `transport`, `tls` and `login`."""
         if transport == "frames" and tls is None and login is None:
             return self
         connector = Connector(transport, tls, login)

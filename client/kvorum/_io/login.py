@@ -83,9 +83,11 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait until a login ends or `wait_until`; return the result of the one at `address`.
+        """Wait for any login in flight to finish, starting one at `address` if necessary.
 
-        Raises StreamBroken if that login failed, or if any node rejected the password.
+        Logins at other nodes are awaited only until the event loop time `wait_until`. Return the
+        result of the login at `address` if it has finished, otherwise None. Raises StreamBroken if
+        that login failed, or if any node rejected the password.
         """
         logins = self._logins_in_flight()
         wait_seconds = wait_until - asyncio.get_running_loop().time()
@@ -155,7 +157,7 @@ class Login:
                     raise
 
     def discard_token(self, token: str) -> bool:
-        """Discard a token that a node rejected; return whether a login can replace it.
+        """Discard a token that a node rejected; return whether the client can log in for a new one.
 
         The login decides whether the rejection is final: nodes learn of a new password or signing
         key at different times, so one of them may reject a token that another has just issued.

@@ -13,7 +13,7 @@ from kvorum_proto.net.endpoints import Answer, DnsName
 
 
 class Lookups:
-    """The lookups of one client on the running event loop."""
+    """Runs the DNS lookups of one client as tasks on the running event loop."""
 
     def __init__(
         self, directory: Directory, look_up: LookUp, on_answer: Callable[[], None]
@@ -26,7 +26,7 @@ class Lookups:
         self._is_stopped = False
 
     def begin(self) -> None:
-        """Start a lookup for each name that is due."""
+        """Start a DNS lookup for each name that needs to be resolved or refreshed."""
         if self._is_stopped:
             return
         for name in self._directory.names.due(self._loop.time()):
@@ -43,7 +43,7 @@ class Lookups:
             self._on_answer()
 
     async def finish(self) -> None:
-        """Start the due lookups and wait for all lookups to finish."""
+        """Start the DNS lookups that are needed now, and wait until all lookups have finished."""
         self.begin()
         if self._tasks:
             await asyncio.wait(list(self._tasks))

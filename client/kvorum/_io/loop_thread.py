@@ -76,7 +76,10 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Cancel or undo the call, because its thread no longer waits. Idempotent."""
+        """Cancel the coroutine, or undo its effect if it has finished. Idempotent.
+
+        This is called when the calling thread no longer waits for the result.
+        """
         if self._is_abandoned:
             return
         self._is_abandoned = True
@@ -106,7 +109,11 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """In the waiting thread: run one callback, or return when the call may be finished."""
+        """Wait briefly for the event loop to pass a callback to this thread, and run it.
+
+        Called by the waiting thread. Also returns on a timeout or when the coroutine finishes, so
+        the caller must check the state of the call.
+        """
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
             if callback is None:
@@ -115,7 +122,10 @@ class LoopCall(Generic[T]):
                 callback()
 
     def wait_to_settle(self) -> None:
-        """Wait like `run_callbacks`, but discard callbacks, because the thread was interrupted."""
+        """Wait briefly for the coroutine to finish, after the waiting thread was interrupted.
+
+        Unlike `run_callbacks`, this discards a callback instead of running it.
+        """
         with suppress(Empty):
             self._callbacks.get(timeout=WAIT_SECONDS)
 
@@ -134,7 +144,7 @@ _present: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar("the ca
 
 
 def is_for_thread() -> bool:
-    """Return whether the current coroutine runs on behalf of a blocking call."""
+    """Return whether the current coroutine was started by a method of the blocking `Client`."""
     return _present.get(None) is not None
 
 

@@ -56,7 +56,11 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections to open. Report each result through `opened` or `broken`."""
+        """Return the links to connect now.
+
+        The caller must call `opened` for each connection that succeeds, and `broken` for each that
+        fails.
+        """
         ...
 
     def wake_at(self) -> float | None:
@@ -68,7 +72,7 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def stalled(self, since: float, now: float) -> None:
-        """Handle a period in which the event loop was stalled."""
+        """Handle the event loop having been blocked or overloaded from `since` to `now`."""
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
@@ -105,7 +109,7 @@ class FrameQueue:
         link.congested = False
 
     def put(self, frame: bytes) -> None:
-        """Send a frame, or queue it."""
+        """Send a frame immediately if the connection allows it, or queue it for the writer task."""
         connection = self._connection
         if connection is not None and not self._frames and not connection.is_full:
             with contextlib.suppress(StreamBroken):  # the reader reports the error
@@ -127,7 +131,7 @@ class FrameQueue:
         return frame
 
     def clear_congestion(self) -> bool:
-        """Clear the link's congestion if the queue has drained; return whether that happened."""
+        """Clear the link's `congested` flag if the queue is short; return whether it changed."""
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
             return True
@@ -174,7 +178,10 @@ class Pump(Generic[Frame]):
             self.loop.call_soon(self._flush)
 
     def give_head_start(self) -> None:
-        """Send the queued calls now, at most once per loop iteration to keep later frames large."""
+        """Send the queued calls now instead of at the end of this event loop iteration.
+
+        This works only once per iteration, so that the remaining calls still share large frames.
+        """
         if not (self._has_head_start or self._is_stopped):
             self._has_head_start = True
             self._send()
@@ -205,7 +212,7 @@ class Pump(Generic[Frame]):
     # --- Event loop callbacks ---
 
     def _flush(self) -> None:
-        """Send the pending frames, open and close streams, and set the timer."""
+        """Send the pending frames, open and close streams, and schedule the next wake-up."""
         self._flush_due = self._has_head_start = False
         if self._is_stopped:
             return
@@ -246,7 +253,7 @@ class Pump(Generic[Frame]):
         self._flush()
 
     def _check_for_stall(self, due_at: float) -> None:
-        """Notify the core if a callback that was due at `due_at` ran much too late."""
+        """Report an event loop stall to the state machine if a callback ran long after `due_at`."""
         now, since = self.loop.time(), max(due_at, self._ran_at)
         self._ran_at = now
         if now - since > STALL_SECONDS:
@@ -301,7 +308,7 @@ class Pump(Generic[Frame]):
                 await stream.close()
 
     def _receive(self, link: Link, data: bytes) -> None:
-        """Pass a received frame to the core."""
+        """Parse a received frame and pass it to the state machine."""
         self._core.received(link, self._frame.FromString(data), self.loop.time())
         self.flush_soon()
 

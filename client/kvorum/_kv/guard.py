@@ -49,7 +49,10 @@ class LossGuard:
         self._has_cancelled = False
 
     def reset(self, reason: Callable[[], str | None]) -> None:
-        """Start guarding a newly acquired lock or lease. See `Loss` for `reason`."""
+        """Clear the loss state for a newly acquired lock or lease.
+
+        `reason` is a function that returns why the lock or lease is lost, or None while it is held.
+        """
         self.lost.clear()
         self.lost.reason = reason
         self._reason = ""
@@ -57,7 +60,7 @@ class LossGuard:
         self._has_cancelled = False
 
     def enter(self) -> None:
-        """Record that the current task has entered the block."""
+        """Record that the current task has entered the guarded `async with` block."""
         self._depth += 1
         if self._cancel and self._depth == 1:
             self._task = asyncio.current_task()
@@ -65,7 +68,7 @@ class LossGuard:
             self._cancelling = self._task.cancelling()
 
     def lose(self, reason: str) -> None:
-        """Set the `lost` event, and cancel the task if that was requested."""
+        """Set the `lost` event and, if cancellation on loss is enabled, cancel the block's task."""
         self._reason = reason
         self.lost.set()
         if self._task is not None:

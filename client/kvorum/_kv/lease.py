@@ -112,7 +112,10 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Reject further puts with this lease, and return its per-partition leases to revoke."""
+        """Reject further puts with this lease, and return its lease in each partition.
+
+        The caller must revoke the returned leases.
+        """
         self._is_open = False
         while self._unconfirmed:
             self._leases.revoke(self._unconfirmed.pop(), self._id)
@@ -193,14 +196,14 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Create a `Lease` in `group` before its first use there. An integer id needs no action."""
+    """Ensure that the `Lease` object `lease` is granted in `group`. Do nothing for a plain id."""
     original = asynchronous(lease)
     if isinstance(original, Lease):
         await original._grant_in(group)
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """Call `grant_in` for every lease that `txn` uses."""
+    """Ensure that every `Lease` object that `txn` uses is granted in `group`."""
     for operation in (*txn.then, *txn.otherwise):
         match operation:
             case Txn():

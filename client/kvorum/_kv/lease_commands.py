@@ -250,7 +250,7 @@ class _Broadcast:
         return results, errors
 
     async def revoke(self, lease: int, groups: Collection[int]) -> bool:
-        """Revoke `lease` in `groups` if there is time left; return whether it has ended there."""
+        """Revoke `lease` in `groups` unless the deadline has passed; return whether it is gone."""
         if self._remaining() <= 0:
             return False
         command = Submission()
@@ -262,7 +262,10 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether `lease`, which exists in `groups`, was granted in every group."""
+        """Return whether `lease` is of the kind that must exist in every group, not only `groups`.
+
+        That holds for leases from `grant_lease`, but not for `Lease` objects or the TTL of a put.
+        """
         if lease >= MANAGED_LEASE_MIN:
             return False
         query = Query()

@@ -85,7 +85,7 @@ class LeaseKeeper:
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> None:
-        """Drop the leases, and wait until the revocations finish or the leases expire.
+        """Stop renewing the leases, revoke them, and wait until they are revoked or have expired.
 
         Cancelling the wait does not cancel the revocations.
         """
@@ -94,7 +94,10 @@ class LeaseKeeper:
             await asyncio.wait(revoking, timeout=seconds)
 
     def revoke(self, group: int, lease: int) -> "asyncio.Future[int] | None":
-        """Revoke a lease that may have been granted; return None if nothing can be sent."""
+        """Revoke `lease` in the background, even if it is unknown whether its grant succeeded.
+
+        Return the future of the response, or None if the request cannot be sent.
+        """
         command = Submission()
         command.lease_revoke.lease = lease
         return self.caller.send_and_forget(

@@ -55,13 +55,19 @@ class KeptAliveLease:
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str | None:
-        """Return why the lease may have expired; None if it is valid or no longer kept."""
+        """Return a reason if the lease's TTL has passed without renewal, otherwise None.
+
+        The result is also None if the client has stopped renewing the lease.
+        """
         if not self.is_kept or now < self.expires_at:
             return None
         return f"it could not be renewed within its ttl of {self.ttl:g} s"
 
     def is_due(self, now: float) -> bool:
-        """Return whether the lease is old enough to be included in a renewal that is sent now."""
+        """Return whether the lease should be renewed now.
+
+        Renewal may be slightly early, so that several leases can share one request.
+        """
         slack = EARLY_SHARE * self.ttl / RENEWALS_PER_TTL
         return not self.is_renewing and self.renew_at - slack <= now
 
@@ -104,10 +110,10 @@ class Renewals:
         return list(self._kept)
 
     def take_due(self, now: float) -> list[KeptAliveLease]:
-        """Return the leases to renew now, and skip them until `answered` or `failed` is called.
+        """Return the leases to renew now, and mark their renewals as in flight.
 
-        This scans all leases, a few times per shortest TTL. `keep` and `drop`, which every lock
-        calls, take constant time.
+        They are not returned again until `answered` or `failed` is called. This scans all leases, a
+        few times per shortest TTL. `keep` and `drop`, which every lock calls, take constant time.
         """
         due = [kept_lease for kept_lease in self._kept if kept_lease.is_due(now)]
         for kept_lease in due:
@@ -135,7 +141,7 @@ class Renewals:
         self._plan()
 
     def end_overdue(self, now: float) -> None:
-        """End the leases that may have expired in the cluster."""
+        """Report as lost every lease whose TTL has passed without a successful renewal."""
         for kept_lease in self.kept_leases():
             if reason := kept_lease.overdue(now):
                 self._end(kept_lease, reason)

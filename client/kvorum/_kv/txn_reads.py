@@ -24,7 +24,7 @@ _RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range
 
 
 class _Write(NamedTuple):
-    """The key or range that the operation at `position` changed."""
+    """A key or range that a txn changed. `position` is the operation's index in execution order."""
 
     position: int
     key: bytes
@@ -146,10 +146,11 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return a revision at which the range of `read` was as the txn saw it, or 0 if none exists.
+    """Return a revision at which repeating `read` gives the result that it had inside the txn.
 
-    All writes of a txn share the revision `last`, so no revision shows a range that was changed
-    both before and after the read. Two nested txns can do that even to a single key.
+    Return 0 if there is no such revision. All writes of a txn share the revision `last`, so no
+    revision shows a range that was changed both before and after the read. Two nested txns can do
+    that even to a single key.
     """
     if not writes:
         return last

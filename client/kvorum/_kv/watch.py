@@ -325,7 +325,10 @@ class Watch:
             yield [_put_of(item) for item in page]
 
     def _items_before(self, begins: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
-        """Iterate over the pages of items that exist just before the start revisions `begins`."""
+        """Iterate over the watched range's contents just before the watch starts, page by page.
+
+        `begins` maps each group to its start revision.
+        """
 
         async def read_page(group: int, page: Query) -> ScanResult:
             revision = begins[group] - 1
@@ -344,7 +347,7 @@ class Watch:
 
     @property
     def places(self) -> dict[int, int]:
-        """The revision at which to resume, by group.
+        """A mapping from each group to the revision at which a new watch can resume this one.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
         watch misses nothing, including the event that was just delivered. It may repeat the events
@@ -355,7 +358,7 @@ class Watch:
         return self._connections.watches.places(self._reader)
 
     async def _locate(self) -> None:
-        """Request progress notifications, so that `places` is up to date."""
+        """Fetch a progress notification from each group, to update the watch's resume revisions."""
         reader, pump = await self._begin()
         for feed in reader.feeds:
             progress = pump.loop.create_future()
@@ -423,7 +426,10 @@ class BlockingWatch(BlockingContext[Watch]):
 
 
 def _as_places(given: Any) -> dict[int, int]:
-    """Restore `Watch.places` from its JSON form, a mapping or a list of pairs."""
+    """Parse resume revisions by group (`Watch.places`), which may have been stored as JSON.
+
+    `given` is a mapping or a list of pairs.
+    """
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):

@@ -114,7 +114,9 @@ class Barrier:
 
 
 class DoubleBarrier:
-    """One party of a group that enters and leaves a block together.
+    """A barrier that makes a fixed number of clients (parties) start and finish a block together.
+
+    Each party uses its own instance.
 
     Created by `AsyncClient.double_barrier`; do not construct it directly. The `async with` block
     starts when all parties have arrived, and exits when all have finished. A block that raises
@@ -161,7 +163,7 @@ class DoubleBarrier:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the other parties may have left without this one."""
+        """An event that is set when this party's lease is lost; others may leave without it."""
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
@@ -199,7 +201,7 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Admit all waiting parties, by atomically writing this party's token into their keys.
+        """Let `parties` pass the barrier, by atomically writing this party's token into their keys.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -250,7 +252,7 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the parties that can enter together, if `own` is the last of them.
+    """Return the keys of the first `parties` waiting parties, if `own` is the last of these keys.
 
     Otherwise, return an empty list.
 

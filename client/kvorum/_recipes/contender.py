@@ -88,9 +88,10 @@ async def contend(
     value: bytes = b"",
     reads: Sequence[Range] = (),
 ) -> Contender:
-    """Atomically read the ranges `reads` and append a leased key under `prefix`.
+    """Join a wait queue by creating a key with a new lease under `prefix`; return the entry.
 
-    Raises `Unavailable` if the cluster is unreachable; no key is left behind.
+    The ranges in `reads` are read in the same txn. Raises `Unavailable` if the cluster is
+    unreachable; no key is left behind.
     """
     caller = leases.caller
     table = await caller.table("txn", None)

@@ -89,13 +89,20 @@ class Counter:
 
     @cached_property
     def _lock(self) -> Lock:
-        """The counter's lock. All tasks share it, so that only one of them waits in the cluster."""
+        """The lock that a pessimistic counter holds while it adds.
+
+        All tasks that use this counter share it, so that only one of them is in the cluster's wait
+        queue.
+        """
         prefix = self._client.prefix_of("lock", self._name)
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")
 
     async def _add_locked(self, by: int, timeout: float) -> None:
-        """Add while holding the lock. The update stays safe even if the lock is lost."""
+        """Add `by` to the counter while holding its lock.
+
+        The write is a compare-and-set, so it is safe even if the lock is lost.
+        """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout
         async with wait_timeout(

@@ -30,7 +30,7 @@ from kvorum._types import Bytes, Participant
 
 
 class Leadership(Lock):
-    """A candidacy in an election, which is the leadership inside its `async with` block.
+    """A candidate in an election. Its `async with` block runs once it has become the leader.
 
     Created by `Election.campaign`; do not construct it directly. It is a `Lock`: `token`, `lost`
     and `LockLost` have the same meaning. Leaving the block resigns.

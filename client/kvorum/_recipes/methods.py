@@ -408,7 +408,7 @@ class RecipeMethods(KeyValue):
         timeout: float | None = None,
         cancel_on_loss: bool = False,
     ) -> DoubleBarrier:
-        """Create one party of a group that enters and leaves an `async with` block together.
+        """Create a barrier at which `parties` clients wait for each other before and after a block.
 
         Args:
             name: The name of the barrier.

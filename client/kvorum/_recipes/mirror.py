@@ -82,7 +82,10 @@ async def mirrored(
 
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
-    """Create a watch that checks for missed events when idle, because a waiter depends on it."""
+    """Create a watch that, when idle, checks whether its node lags behind the leader.
+
+    A lagging node would otherwise delay a client that waits for a lock or job.
+    """
     watch = client.watch(start=RecipeKey(start), end=RecipeKey(end), **options)
     watch.checks_silence = True
     return watch

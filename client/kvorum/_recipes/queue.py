@@ -89,7 +89,9 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Return the job for `consumer` (empty if there is none yet) and the consumers ahead of it.
+    """Return the job that is assigned to `consumer` and the keys of the consumers ahead of it.
+
+    The k-th waiting consumer gets the k-th free job. The job is empty if there are too few jobs.
 
     >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
@@ -288,7 +290,7 @@ class Queue:
         return [answer.revision for answer in await caller.finish_each(start, contents)]
 
     def take(self, *, timeout: float | None = None) -> Job:
-        """Return a `Job` that waits for and claims the next job when it is entered.
+        """Return a context manager that waits for the next job and claims it on entry.
 
         Args:
             timeout: The time to wait for a job, in seconds; None waits forever.

@@ -260,7 +260,7 @@ class View(Mapping[bytes, Item]):
 
 
 class KeyWithItem(bytes):
-    """A key that carries its item as of the call to `BlockingView.keys`."""
+    """A key returned by `BlockingView.keys`, which also stores its `Item` at that time."""
 
     item: Item
 

@@ -68,7 +68,7 @@ class WaitQueue:
                 return contender
 
     async def head(self, timeout: float | None) -> Participant | None:
-        """Return the first client in the queue, which is a holder, or None if there is none."""
+        """Return the first client in the wait queue, which holds the lock; None if it is empty."""
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -77,7 +77,10 @@ class WaitQueue:
         return min(present, key=attrgetter("token"), default=None)
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """Return the queue keys directly ahead; raise `LimitExceeded` if they exceed a page."""
+        """Return the keys in `pages`, which are the queue entries directly ahead of this client.
+
+        Raise `LimitExceeded` if the nodes' page size is too small to return enough of them.
+        """
         ahead = [item.key for page in pages for item in page.items]
         if len(ahead) < self._capacity and any(page.next_key for page in pages):
             raise LimitExceeded(
@@ -110,7 +113,7 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Read the queue keys directly ahead; return them and a revision at which they existed.
+        """Return the keys of the entries directly ahead of `contender`, and the read's revision.
 
         This also reads the contender's own key, because a paused client may have lost its lease.
         """

@@ -19,7 +19,11 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Raise `error` from the block `timeout` seconds after `begin` is called; None never does."""
+    """Provide a function that starts a timer for the `async with` block.
+
+    If the block is still running `timeout` seconds after the first call of that function, it raises
+    `error`. A `timeout` of None means no limit.
+    """
     seconds = None if timeout is None else as_timeout(timeout)
     try:
         async with asyncio.timeout(None) as limit:

@@ -43,7 +43,7 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 
 
 class MaybePrepared(Locked):
-    """A retried prepare was rejected as LOCKED, but an earlier copy may have taken the locks.
+    """A retried prepare was rejected as LOCKED, but an earlier attempt may hold the locks.
 
     Below feature level 5 a leader rejects a prepare at admission, without consulting the session.
     """
@@ -79,7 +79,7 @@ def primary_of(parts: Mapping[int, TransactionPart]) -> int:
 
 
 class Phase(enum.Enum):
-    """The phase of a two-phase commit that is in progress."""
+    """The current phase of a two-phase commit."""
 
     PREPARE = enum.auto()
     DECIDE = enum.auto()
@@ -146,10 +146,10 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the abort message for the deciding group if the commit stops now, or None.
+        """Return the abort to send to the primary group if the commit is abandoned now.
 
-        The primary forwards it to the groups that may hold locks. If it is lost, they query the
-        primary after `not_after`.
+        Return None if no group may hold locks or the commit has finished. The primary forwards it
+        to the groups that may hold locks. If it is lost, they query the primary after `not_after`.
         """
         return self._abort() if self._locked and self.phase is not Phase.OVER else None
 
@@ -187,7 +187,7 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the outcome that was queried after the response to the decision was lost."""
+        """Handle the primary group's report of the outcome, after the decision got no response."""
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:

@@ -22,7 +22,7 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Try to block writes to the keys that `parts` read, for the duration of the block.
+    """Try to lock the keys in the read sets of `parts` against writes while the block runs.
 
     Yields a function that releases the locks early.
     """
@@ -47,9 +47,10 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a copy of `part` without revisions, so that changed values do not prevent locking.
+    """Return a copy of `part` that locks the same read keys without checking their revisions.
 
-    The key counts of its ranges are still validated.
+    Locking then succeeds even if the values have changed. The key counts of its ranges are still
+    validated.
     """
     unvalidated = TransactionPart()
     for read in part.reads:

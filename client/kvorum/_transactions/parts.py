@@ -145,14 +145,15 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Set the snapshot revision of `group` if it is unset; return whether it equals `revision`.
+        """Return whether `revision` is the transaction's snapshot revision for `group`.
 
-        Two concurrent first reads can return different revisions; the later one is then retried.
+        The first call for a group sets that snapshot revision. Two concurrent first reads can
+        return different revisions; the later one is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 
     def remember(self, key: bytes, item: Item | None) -> Item | None:
-        """Record a read, and return the item with this transaction's writes applied."""
+        """Add `key` to the read set, and return `item` with this transaction's writes applied."""
         self._reads[key] = 0 if item is None else item.mod_revision
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
@@ -232,9 +233,10 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Merge the transaction's written keys `own` into the scanned `page`, in scan order.
+    """Yield (key, item) for the scanned `page` and the keys in `own`, merged in scan order.
 
-    A key that is not stored in the cluster gets None as its item.
+    `own` has the keys that the transaction has written. A key that is not stored in the cluster
+    gets None as its item.
 
     Merged keys are popped from the end of `own`.
     """

@@ -19,9 +19,10 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """A transaction's position in the lock queues for the keys of `parts`.
+    """Reserves the keys in `parts` for a transaction's next attempt, so that others must wait.
 
-    Call `release` when the transaction has ended.
+    Each group grants competing reservations in the order of its lock queue. Call `release` when the
+    transaction has ended.
     """
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
@@ -34,7 +35,7 @@ class Reservation:
         """A transaction uses the reservation by starting its number with this."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether `parts` has exactly the keys of this reservation."""
+        """Return whether the read and write sets in `parts` have exactly the reserved keys."""
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
@@ -63,7 +64,10 @@ class Reservation:
     async def _wait(
         self, group: int, hold_seconds: float, deadline: float, *, activate: bool
     ) -> bool:
-        """Return whether `group` grants the request in time; renew the other grants meanwhile."""
+        """Request the reservation from `group`, and return whether it is granted before `deadline`.
+
+        While waiting, renew the reservations that other groups have already granted.
+        """
         loop, route = asyncio.get_running_loop(), self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
         while loop.time() < deadline:

@@ -26,7 +26,7 @@ transaction delays others for nothing, for example because its function writes t
 
 
 class Retries:
-    """The attempts of one transaction. Call `close` after the last one."""
+    """Schedules the retries of one transaction. Call `close` after the last attempt."""
 
     def __init__(self, caller: Caller, timeout: float, *, may_reserve: bool = True) -> None:
         self.budget = CommitBudget(timeout)
@@ -41,12 +41,12 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The id of the current attempt's entry in the lock queues; empty if it has none."""
+        """The id of the current attempt's key reservation; empty if no keys are reserved."""
         return b"" if self._reservation is None else self._reservation.ticket
 
     @property
     def may_reserve(self) -> bool:
-        """Whether the transaction will reserve its keys soon if it keeps failing."""
+        """Whether further conflicts will make the transaction reserve its keys for a retry."""
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 

@@ -28,7 +28,7 @@ cluster also enforces `transaction_ms_max`.
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """Create the id of a transaction that must be decided by the event loop time `deadline`.
+    """Create a transaction id that expires at the event loop time `deadline`.
 
     The lifetime is at most `LIFETIME_SECONDS_MAX`, and zero if the deadline has passed. The number
     starts with `ticket`, which links it to a reservation.
@@ -78,7 +78,7 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for a retried message, whose earlier copy may have succeeded."""
+    """Return the error to report for `call`, given that an earlier attempt may have succeeded."""
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
     message = call.batch.submissions[0]

@@ -23,7 +23,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 
 
 class Phase(enum.Enum):
-    """The phase of a three-phase commit that is in progress, or its outcome."""
+    """The current phase of a three-phase commit, or its outcome."""
 
     PREPARE = enum.auto()
     PRE_COMMIT = enum.auto()
@@ -81,7 +81,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the outcome to send to the primary group, or None if it is not known."""
+        """Return the commit or abort for the primary group, or None if the outcome is unknown."""
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None
         others = [group for group in sorted(self._parts) if group != self._identity.primary]

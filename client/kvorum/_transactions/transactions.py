@@ -349,7 +349,7 @@ class Transaction:
                 retries.close()
 
     async def _end(self, retries: Retries) -> None:
-        """Commit or validate, and retry while other transactions hold locks."""
+        """Commit the writes or, if there are none, validate the reads. Retry on locked keys."""
         loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))
         _check_sizes(parts)

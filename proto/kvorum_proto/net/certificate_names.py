@@ -19,7 +19,7 @@ SAN_KINDS = ("URI", "DNS", "email")
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The node or user that the other side's certificate names; both may be empty."""
+    """The node name or user name in a peer's TLS certificate. Both may be empty."""
 
     node: str = ""
     user: str = ""
@@ -29,7 +29,11 @@ class Names:
 
 @dataclass(frozen=True, slots=True)
 class SanPattern:
-    """Matches a SAN of one ``kind``; the user name is between ``prefix`` and ``suffix``."""
+    """A pattern that extracts a user name from a certificate's subject alternative name (SAN).
+
+    The SAN must be of type ``kind``, and the user name is the text between ``prefix`` and
+    ``suffix``.
+    """
 
     kind: str
     prefix: str

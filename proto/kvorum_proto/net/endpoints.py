@@ -58,7 +58,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The result of a lookup: records that are valid for `ttl` seconds, or an error.
+    """The result of a DNS lookup: records that are valid for `ttl` seconds, or an error.
 
     `error_text` follows the name in error messages. It is stable while the cause persists.
     """

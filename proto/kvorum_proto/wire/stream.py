@@ -84,8 +84,9 @@ class TlsNotSupported(StreamBroken):
 
 
 class Stream(asyncio.Protocol):
-    """One end of a framed connection. The connecting side sets the `preamble` that it expects.
+    """One end of a TCP or TLS connection that carries length-prefixed frames.
 
+    On the connecting side, `preamble` is the line that the peer must send before its first frame.
     One task may read while another writes. Writes block only when more than UNSENT_BYTES_MAX are
     buffered, and reading from the socket pauses above UNREAD_BYTES_MAX. The kernel detects a dead
     machine through keepalive probes and unacknowledged data. A paused process must be detected by
@@ -374,7 +375,7 @@ def written(name: tuple[Any, ...]) -> str:
 
 
 def round_trip_seconds(transport: asyncio.BaseTransport) -> float | None:
-    """Return the kernel's round-trip estimate for a connection, or None if it is unavailable."""
+    """Return the kernel's estimate of the TCP round-trip time, or None if it is unavailable."""
     connection = transport.get_extra_info("socket")
     if connection is None or transport.is_closing() or not hasattr(socket, "TCP_INFO"):
         return None

@@ -12,7 +12,7 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the prefix of a transaction's `number` that identifies its entry in lock queues."""
+    """Return the prefix of a transaction's `number`, which is the id of its key reservation."""
     return number[:TICKET_BYTES]
 
 
