@@ -7,9 +7,12 @@ any replica; the dispatcher skips replicas that have not reached the revision.
 Keys are distributed by hash, so a range generally spans all groups, and their items are merged by
 key. Items stay in pages until they are consumed, because a thread switch costs the same for a page
 as for an item.
+
+Each page is a new list. A consumer that clears it releases the items while the scan is suspended.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from itertools import takewhile
 from typing import TypeVar
 
@@ -70,29 +73,32 @@ async def _pages(
     query: Query,
     limit: int,
     first_pages: Sequence[ScanResult],
-) -> AsyncIterator[Sequence[Item]]:
+) -> AsyncIterator[list[Item]]:
     first_pages = first_pages or [await read_page(group, query) for group in groups]
     streams = [
         _pages_of_group(read_page, group, query, page)
         for group, page in zip(groups, first_pages, strict=True)
     ]
+    del first_pages  # or they would stay in memory until the scan ends
     merged = streams[0] if len(streams) == 1 else _merge(streams, reverse=query.range.reverse)
     left = limit
     async for page in merged:
         if limit and len(page) >= left:
-            yield page[:left]
+            del page[left:]
+            yield page
             return
-        yield page
         left -= len(page)
+        yield page
 
 
 async def _pages_of_group(
     read_page: ReadPage, group: int, query: Query, page: ScanResult
-) -> AsyncIterator[Sequence[Item]]:
+) -> AsyncIterator[list[Item]]:
     page_query = query
     while True:
-        if page.items:
-            yield page.items
+        found, page = list(page.items), replace(page, items=())
+        if found:
+            yield found
         if not page.more:
             return
         page_query = Query.FromString(page_query.SerializeToString())
@@ -106,13 +112,13 @@ async def _pages_of_group(
 
 
 async def _merge(
-    streams: Sequence[AsyncIterator[Sequence[Item]]], *, reverse: bool
-) -> AsyncIterator[Sequence[Item]]:
+    streams: Sequence[AsyncIterator[list[Item]]], *, reverse: bool
+) -> AsyncIterator[list[Item]]:
     """Merge the ordered page streams of several groups into one stream in key order.
 
     Each step stops at the earliest last key of the current pages, because later keys are unknown.
     """
-    unread: dict[AsyncIterator[Sequence[Item]], Sequence[Item]] = dict.fromkeys(streams, ())
+    unread: dict[AsyncIterator[list[Item]], list[Item]] = {stream: [] for stream in streams}
     while True:
         for stream in [stream for stream, page in unread.items() if not page]:
             del unread[stream]
@@ -124,10 +130,11 @@ async def _merge(
         ends = [page[-1].key for page in unread.values()]
         end = max(ends) if reverse else min(ends)
         merged: list[Item] = []
-        for stream, page in unread.items():
+        for page in unread.values():
             known = _up_to(end, page, reverse=reverse)
             merged += known
-            unread[stream] = page[len(known) :]
+            del page[: len(known)]
+            known.clear()
         merged.sort(key=lambda item: item.key, reverse=reverse)
         yield merged
 

@@ -548,6 +548,7 @@ class KeyValue:
 
             first_pages = await self._caller.finish_all([start(group, query) for group in groups])
             items = _scan.items(read_page, groups, query, limit, first_pages=first_pages)
+            del first_pages  # or they would stay in memory until the scan ends
             async for found in items.pages:
                 yield found
 

@@ -27,7 +27,8 @@ Even with one more item of 1 MiB, it stays below the 4 MiB that most clients acc
 """
 PAGE_BYTES = 1 << 20
 PAGES_PER_CONNECTION = 8
-"""The pages that a connection reads concurrently. The reply budget counts them only later."""
+PAGES_PER_NODE = 16
+"""The pages that are read concurrently. The reply budget counts them only later."""
 
 Serve: TypeAlias = Callable[[Requester, NodeClient, bytes, TaskCall], Awaitable[None]]
 LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
@@ -44,6 +45,7 @@ class Streams:
         self._progress_seconds = progress_seconds
         self._encoder = EventEncoder(encode_changes)
         self._page_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._node_slots = asyncio.Semaphore(PAGES_PER_NODE)
 
     async def scan(
         self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
@@ -117,14 +119,22 @@ class Streams:
         )
         while True:
             await context.wait_for_capacity(PAGE_BYTES)
-            async with slots:
+            async with slots, self._node_slots:
                 if not context.call.can_send(PAGE_BYTES):
                     continue
                 page = await anext(items.pages, None)
                 if page is None:
                     return
-                for part in _split(page):
-                    context.post(message_of(part).SerializeToString())
+                assert isinstance(page, list)
+                _post_page(page, message_of, context)
+
+
+def _post_page(
+    page: list[Item], message_of: Callable[[list[wire.Item]], Message], context: TaskCall
+) -> None:
+    for part in _split(page):
+        context.post(message_of(part).SerializeToString())
+    page.clear()  # the suspended scan still refers to the list
 
 
 def _page_timeout(context: TaskCall) -> float:
