@@ -5,6 +5,7 @@ import contextlib
 import struct
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import cast
 
 from hpack import Decoder, Encoder
@@ -88,7 +89,7 @@ class Response:
 
 
 class RawClient:
-    """Collects frames in ``output``. It opens the server's windows only when it is told to."""
+    """Collects frames in ``output``. It never opens the server's windows automatically."""
 
     def __init__(self, *, window: int = WINDOW_MAX, connection_window: int = WINDOW_MAX) -> None:
         self.output = bytearray(PREFACE)
@@ -113,8 +114,13 @@ class RawClient:
 
     def start(self, path: str, more: Fields = (), *, end: bool = False) -> Response:
         """Send the headers of a request."""
+        response = self.add_response()
+        self.headers(response.stream_id, request_headers(path, more), end=end)
+        return response
+
+    def add_response(self) -> Response:
+        """Reserve the next stream id."""
         stream_id = 2 * len(self.responses) + 1
-        self.headers(stream_id, request_headers(path, more), end=end)
         response = self.responses[stream_id] = Response(stream_id)
         return response
 
@@ -236,10 +242,14 @@ class SocketClient(RawClient, asyncio.Protocol):
             async with asyncio.timeout(PATIENCE_SECONDS):
                 await self._changed.wait()
 
+    async def wait_for_each(self, condition: Callable[[Response], object]) -> None:
+        """Wait until `condition` has held for each response."""
+        for response in list(self.responses.values()):
+            await self.wait_until(partial(condition, response))
+
     async def wait_for_all(self) -> None:
         """Wait until all calls have ended."""
-        for response in list(self.responses.values()):
-            await self.wait_until(lambda response=response: response.is_over)  # type: ignore[misc]
+        await self.wait_for_each(lambda response: response.is_over)
 
     async def round_trip(self) -> None:
         """Wait until the server has processed all frames so far."""

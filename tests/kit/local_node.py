@@ -21,7 +21,7 @@ async def local_node(
     """Yield a single node that leads its cluster, or one that waits for a missing second node."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     members = f"n1={address}" if has_cluster else f"n1={address},n2={UNREACHABLE}"
-    options = {"segment_bytes": 1 << 20, "log_format": "json"} | options
+    options = {"segment_bytes": 1 << 20, "log_format": "json", **options}
     node = Node(Config(data=directory, listen=address, initial_cluster=members, **options))
     life = asyncio.create_task(node.run())
 

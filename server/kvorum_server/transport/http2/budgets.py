@@ -113,9 +113,8 @@ class ReplyBudget:
 
         A reserve is kept for connections without a backlog, so slow clients do not delay others.
         """
-        if is_penalized:
-            return self.unsent_bytes < self.limit // 2
-        reserve = self.limit // 4 if connection_bytes <= SMALL_REPLY_BYTES else 0
+        is_entitled = connection_bytes <= SMALL_REPLY_BYTES and not is_penalized
+        reserve = self.limit // 4 if is_entitled else 0
         return self.unsent_bytes < self.limit + reserve
 
     def is_within_share(self, connection_bytes: int) -> bool:

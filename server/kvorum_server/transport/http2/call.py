@@ -239,7 +239,8 @@ class Call:
 
     def can_respond(self, size: int) -> bool:
         """Return whether the connection has capacity for a unary response of `size` bytes."""
-        return self._context.outbox.admits(size)
+        outbox = self._context.outbox
+        return outbox.admits(size) or (size <= SMALL_REPLY_BYTES and outbox.has_headroom())
 
     def can_send(self, size: int) -> bool:
         """Return whether the call has capacity for a streamed message of `size` bytes."""

@@ -38,7 +38,7 @@ STALL_TICKS: Final = 4
 STALL_CHECKS_MAX: Final = 5
 """Checks after which unread replies are discarded, if the node needs their memory."""
 PENALTY_TICKS: Final = 240
-"""Ticks for which a connection that has lost unread replies must leave memory to the others."""
+"""Ticks for which a connection that has lost unread replies may not use the reserve."""
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120

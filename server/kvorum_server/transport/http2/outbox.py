@@ -61,6 +61,11 @@ class Outbox:
             or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
         )
 
+    def has_headroom(self) -> bool:
+        """Return whether a small response may overtake the streams that use up the share."""
+        used_bytes = self.unsent_bytes - self._stalled_bytes
+        return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
+
     def has_capacity(self, stream_id: int, size: int) -> bool:
         """Return whether a stream may queue a message of `size` bytes."""
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX

@@ -92,12 +92,12 @@ def test_client_without_a_backlog_is_served_from_the_reserve(node: Node) -> None
     assert download(node.connect(), 200 * KIB).status == OK
 
 
-def test_client_that_lost_unread_replies_does_not_refill_the_budget(node: Node) -> None:
-    for link in [node.connect(window=0) for _ in range(4)]:
-        for _ in range(100):
-            download(link, 450 * KIB)
+def test_client_that_lost_unread_replies_does_not_refill_the_reserve(node: Node) -> None:
+    for link in [node.connect(window=0) for _ in range(8)]:
+        for _ in range(50):
+            download(link, 200 * KIB)
     large = download(node.connect(), 400 * KIB)
-    node.wait(20)
+    node.wait(40)
     assert large.status == OK
 
 
@@ -148,6 +148,16 @@ def test_many_large_replies_wait_their_turn(node: Node) -> None:
     link.exchange()
     assert [one.status for one in responses] == [OK] * 50
     node.assert_idle()
+
+
+def test_small_response_overtakes_the_streams_that_wait(node: Node) -> None:
+    link = node.connect(window=0)
+    for _ in range(50):
+        download(link, 100 * KIB)
+    response = link.call("/unary/hold")
+    link.exchange()
+    call = link.handlers[response.stream_id].call
+    assert (call.can_respond(100), call.can_respond(100 * KIB)) == (True, False)
 
 
 def test_cancelled_calls_release_their_replies(node: Node) -> None:

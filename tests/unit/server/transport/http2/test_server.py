@@ -1,15 +1,18 @@
 """Routing, handlers that run in tasks, and plain HTTP requests, on a real node."""
 
+import asyncio
 from pathlib import Path
 
 from kvorum_proto import store_pb2 as api
 from kvorum_server.http.server import CONNECTIONS_MAX
+from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.http2.messages import MESSAGE_BYTES_MAX
 from kvorum_server.transport.http2.plain_call import RUNNING_MAX, request_head, response_headers
 from kvorum_server.transport.http2.router import PACKAGE
 from kvorum_server.transport.status import Status
 from tests.kit.http2 import Response, SocketClient, connected
 from tests.kit.local_node import local_node
+from tests.unit.server.transport.listener_setup import listening
 
 GET = f"/{PACKAGE}Store/Get"
 
@@ -62,6 +65,37 @@ async def test_unread_plain_responses_do_not_use_up_the_http_connections(tmp_pat
         responses = [fetch(client, "/livez") for _ in range(CONNECTIONS_MAX + RUNNING_MAX)]
         await client.wait_until(lambda: all(one.header_blocks for one in responses))
     assert {one.headers[":status"] for one in responses} == {"200"}
+
+
+async def test_call_can_be_cancelled_during_an_endless_download() -> None:
+    cancelled = asyncio.Event()
+
+    async def download(context: ServicerContext) -> None:
+        try:
+            while True:
+                await context.write(bytes(1 << 20))
+        finally:
+            cancelled.set()
+
+    async with listening({"KV/Watch": download}) as address, connected(address) as client:
+        response = client.call(f"/{PACKAGE}KV/Watch")
+        await client.wait_until(lambda: len(response.body) > 8 << 20)
+        client.reset(response)
+        await client.wait_until(lambda: cancelled.is_set() or len(response.body) > 128 << 20)
+        assert cancelled.is_set()
+
+
+async def test_large_request_counts_against_the_budget_while_its_call_runs(tmp_path: Path) -> None:
+    request = b"\x7a\x80\x80\x04" + bytes(64 << 10)  # an unknown field
+    async with local_node(tmp_path) as node, connected(node.config.listen) as client:
+        assert node._server is not None
+        budget = node._server.http2.requests
+        watch = client.call("/grpc.health.v1.Health/Watch", request)
+        await client.wait_until(lambda: watch.body)
+        assert budget.used_bytes > len(request)
+        client.reset(watch)
+        await client.round_trip()
+        assert budget.used_bytes == 0
 
 
 def test_request_is_converted_to_http_1_0() -> None:
