@@ -333,7 +333,8 @@ class Field:
 
     def __bool__(self) -> bool:
         raise TypeError(
-            f'a field has no truth value; build a condition with kv.{self._name}(key) == "..."'
+            f"kv.{self._name}(key) has no truth value; compare it to build a condition, as in "
+            f'kv.{self._name}(key) == "..."'
         )
 
     def _compare(self, relation: wire.Compare.Relation, other: object) -> Compare:

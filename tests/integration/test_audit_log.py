@@ -146,15 +146,18 @@ async def test_connection_without_a_certificate_or_tls_leaves_a_line(tmp_path: P
         node.start(*cluster.flags(node.name), "--tls-client-certificates", "required")
         async with cluster.certified("root") as kv:
             await kv.get("ready")
-        for tls, reason in ((cluster.ca, "wants a certificate"), (None, "speaks TLS only")):
+        for tls, reason in (
+            (cluster.ca, "requires a client certificate"),
+            (None, "accepts only TLS"),
+        ):
             async with AsyncClient(cluster.endpoints, tls=tls) as kv:
                 with pytest.raises(Unauthenticated, match=reason):
                     await kv.get("a")
         assert (await asyncio.to_thread(get_page, cluster, "/metrics", "status"))[0] == 401
-        assert "wants a certificate" in (await audit.line(act="/metrics"))["reason"]
+        assert "requires a client certificate" in (await audit.line(act="/metrics"))["reason"]
         reasons = " ".join(line["reason"] for line in audit.lines(act="KV/Session"))
-        assert "wants a certificate" in reasons
-        assert "speaks TLS only" in reasons
+        assert "requires a client certificate" in reasons
+        assert "accepts only TLS" in reasons
 
 
 async def test_store_call_with_auth_disabled_has_the_certificate_user(tmp_path: Path) -> None:

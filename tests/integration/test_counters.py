@@ -142,7 +142,7 @@ async def test_counter_add_set_and_get(kv: AsyncClient, mode: CounterMode) -> No
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_counter_stays_within_its_bounds(kv: AsyncClient, mode: CounterMode) -> None:
     if mode == "striped":
-        with pytest.raises(InvalidRequest, match="no bounds"):
+        with pytest.raises(InvalidRequest, match="does not support bounds"):
             kv.counter("seats", mode=mode, maximum=3)
         return
     seats = kv.counter(f"seats/{mode}", mode=mode, minimum=0, maximum=3)

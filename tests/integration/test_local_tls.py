@@ -76,7 +76,7 @@ def test_commands_printed_by_up_work_in_another_shell(local: LocalTls) -> None:
 
 def test_client_without_tls_options_gets_a_hint(local: LocalTls) -> None:
     output = in_shell(f"kvorum get greeting --endpoints {local.endpoints}")
-    assert "this node speaks TLS only: give the CA of its nodes; --tls-ca" in output
+    assert "connect with the cluster's CA certificate; --tls-ca" in output
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
@@ -111,7 +111,7 @@ async def test_foreign_or_missing_client_certificate_gets_a_clear_error(
         ):
             await kv.get("greeting")
     async with AsyncClient(local.endpoints, tls=local.tls.ca) as kv:
-        with pytest.raises(Unauthenticated, match="this node wants a certificate"):
+        with pytest.raises(Unauthenticated, match="this node requires a client certificate"):
             await kv.get("greeting")
 
 
@@ -129,7 +129,7 @@ def test_blocking_client_reads_tls_environment_variables(
         assert kv.get("blocking") is not None
     with (
         Client(local.endpoints, tls=False) as kv,
-        pytest.raises(Unauthenticated, match="this node speaks TLS only"),
+        pytest.raises(Unauthenticated, match="this node accepts only TLS"),
     ):
         kv.get("blocking")
 

@@ -60,7 +60,7 @@ async def test_partitions_rebalance_without_losing_writes(tmp_path: Path) -> Non
         async with counting(cluster, counts):
             refused = await kvorum(cluster, "member", "drain", "n1")
             assert refused.code == 5
-            assert "there would be 2 nodes for them without n1" in refused.notes
+            assert "only 2 nodes could hold them without n1" in refused.notes
 
             await add(cluster, tmp_path, "n4")
 

@@ -41,7 +41,7 @@ async def test_keep_alive_of_partly_ended_lease_ends_it_everywhere(kv: AsyncClie
     info = await kv.lease_info(lease)
     assert info is not None
     assert info.ending
-    with pytest.raises(LeaseNotFound, match="ended in some partitions"):
+    with pytest.raises(LeaseNotFound, match="was revoked in some partitions"):
         await kv.keep_alive(lease)
     assert await kv.get(keys[1]) is None
     assert await kv.lease_info(lease) is None

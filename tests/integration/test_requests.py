@@ -98,7 +98,7 @@ async def assert_invalid_calls_are_rejected(channel: grpc.aio.Channel) -> None:
     for request, reason in (
         (frame(put(b"k", b"v"), cluster_id=b"another"), "check the endpoints"),
         (frame(put(b"k", b"v"), wire_version=7), "client wire version 7; this node speaks 1"),
-        (b"\xff", "not a client frame"),
+        (b"\xff", "not a valid ClientFrame"),
     ):
         with pytest.raises(grpc.aio.AioRpcError, match=reason) as refused_call:
             await execute(channel, request)

@@ -46,7 +46,7 @@ async def test_tls_cluster_serves_tls_clients_and_rejects_plaintext(
             assert [node.name for node in status.nodes] == ["n1", "n2", "n3"]
         cluster.client_tls = None
         async with cluster.client(timeout=1.0) as kv:
-            with pytest.raises(KvorumError, match="this node speaks TLS only"):
+            with pytest.raises(KvorumError, match="this node accepts only TLS"):
                 await kv.get("ready")
     finally:
         cluster.end()

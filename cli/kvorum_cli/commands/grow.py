@@ -60,8 +60,8 @@ def grow(nodes: int, data: Path) -> None:
     if nodes < len(present):
         raise Stop(
             Exit.USAGE,
-            f"there are already {len(present)} nodes; 'kvorum member remove {present[-1].name}' "
-            "removes one",
+            f"the cluster already has {len(present)} nodes and 'kvorum grow' only adds nodes; to "
+            f"remove one, run 'kvorum member remove {present[-1].name}'",
         )
     names = call(
         lambda client: _grow(client, cluster, nodes),

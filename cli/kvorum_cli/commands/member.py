@@ -229,9 +229,9 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"{name} is a member, and a replacement with the same name is expected: at feature "
-                f"level {membership.level} both would be removed; raise the level first ('kvorum "
-                "cluster level')",
+                f"{name} names both a member and its pending replacement, and at feature level "
+                f"{membership.level} this command would remove both; raise the level first "
+                "('kvorum cluster level')",
             )
         await client.remove_member(name)
         return is_expected

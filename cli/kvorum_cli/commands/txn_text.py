@@ -204,8 +204,8 @@ def _words(number: int, line: str) -> Iterator[Word]:
         if match is None:
             raise TxnSyntaxError(
                 number,
-                f"unbalanced quotes at {line[position : position + 20]!r}; "
-                'they go around a whole word, and \\" is a quote in it',
+                f"unbalanced quotes at {line[position : position + 20]!r}; put quotes around the "
+                'whole word, and write \\" for a quote inside it',
             )
         quoted = match["quoted"]
         if quoted is None:
@@ -278,7 +278,7 @@ def _condition(statement: Statement) -> Compare:
     relation = statement.take("the relation").keyword
     if relation not in _RELATIONS:
         raise statement.error(
-            f"after the key there must be {' '.join(_RELATIONS)}; write '{name} KEY = ...'"
+            f"the key must be followed by one of {' '.join(_RELATIONS)}; write '{name} KEY = ...'"
         )
     operand = (
         statement.take("the value").data
@@ -349,7 +349,7 @@ def _delete(statement: Statement) -> Operation:
 def _scan(statement: Statement) -> Operation:
     bounds = _range(statement)
     if bounds is None:
-        raise statement.error("after scan there must be 'prefix ...' or 'from ... to ...'")
+        raise statement.error("scan must be followed by 'prefix ...' or 'from ... to ...'")
     start, end, prefix = bounds
     limit = statement.take_integer("the limit") if statement.take_keyword("limit") else 0
     if not 0 <= limit < 1 << 32:

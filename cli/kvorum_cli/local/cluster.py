@@ -176,8 +176,8 @@ class Wanted:
         if self.nodes is not None and self.nodes > len(present.nodes):
             raise Stop(
                 Exit.USAGE,
-                f"the cluster in {directory} has {len(present.nodes)} nodes: start it without "
-                f"--nodes, then 'kvorum grow {self.nodes}' adds some",
+                f"the cluster in {directory} has {len(present.nodes)} nodes and --nodes cannot "
+                f"add more: start it without --nodes, then run 'kvorum grow {self.nodes}'",
             )
         known = (*present.nodes, *present.lost)
         first_port = min(int(node.address.rpartition(":")[2]) for node in known)
@@ -323,7 +323,8 @@ class LocalCluster:
                     raise Stop(
                         Exit.REFUSED,
                         f"{node.name} is running with data from before the recovery of "
-                        f"{survivor.name}: 'kvorum down{self.data_option}' stops it",
+                        f"{survivor.name}: stop it with 'kvorum down{self.data_option}', then try "
+                        "again",
                     )
                 self._move_aside(node, "lost")
                 self.manifest = dataclasses.replace(self.manifest, lost=(*self.manifest.lost, node))

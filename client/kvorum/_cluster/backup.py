@@ -215,7 +215,8 @@ class _Backup:
         for group in self._without:
             if leader_of(group, status) is not None:
                 raise InvalidRequest(
-                    f"group {group} cannot be excluded as lost: it has a leader and can be saved"
+                    f"group {group} cannot be excluded as lost: it has a leader, so include it in "
+                    "the backup"
                 )
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}

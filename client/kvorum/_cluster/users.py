@@ -384,7 +384,7 @@ def _grants(
     if key is None and start is None and end is None and prefix is None:
         if read or write:
             raise InvalidRequest(
-                "read and write require keys; give a key, a prefix, or start and end"
+                "read and write permissions require keys; give a key, a prefix, or start and end"
             )
         return []
     if not read and not write:

@@ -256,7 +256,7 @@ class Dispatcher:
                     continue
                 if arm != "error":
                     raise ProtocolViolation(
-                        f"sent a result of type {arm} for a request of type {call.arm}"
+                        f"the node sent a result of type {arm} for a request of type {call.arm}"
                     )
                 call.drop_carrier(link)
                 if self._handle_rejection(call, link, result.error, now):

@@ -76,14 +76,14 @@ class RoutingTable:
         for partition in partitions:
             if partition.token_first != expected or partition.token_last < partition.token_first:
                 raise InvalidRequest(
-                    f"partition table version {table.version} does not cover token {expected}; "
-                    "this cluster needs a newer client"
+                    f"partition table version {table.version} has a gap or an overlap at key hash "
+                    f"{expected}; this cluster needs a newer client"
                 )
             expected = partition.token_last + 1
         if expected != TOKENS:
             raise InvalidRequest(
-                f"partition table version {table.version} ends at token {expected}; "
-                "this cluster needs a newer client"
+                f"partition table version {table.version} has no partition for key hashes from "
+                f"{expected} on; this cluster needs a newer client"
             )
         self._firsts = [partition.token_first for partition in partitions]
         self._groups = [partition.group for partition in partitions]
@@ -126,7 +126,8 @@ class RoutingTable:
         groups = {self.group_of(key) for key in keys_of(txn)}
         if len(groups) > 1 or (len(self._groups) > 1 and has_wide_range(txn)):
             raise SeveralPartitions(
-                "the keys of a txn must be in one partition: give them a common {tag}, or use a "
-                "transaction; a range without a tag spans all partitions"
+                "the keys of a txn must be in one partition: give them a common hash tag such as "
+                "{tag}, or use a cross-partition transaction; a range without a tag spans all "
+                "partitions"
             )
         return groups.pop() if groups else self._groups[0]

@@ -126,7 +126,8 @@ class Feed:
             revision = message.item.mod_revision
             if revision < self.revision or (self.skip and revision > self.revision):
                 raise ProtocolViolation(
-                    f"sent an event of revision {revision} to a watch at {self.revision}"
+                    f"the node sent an event of revision {revision} out of order; the watch is at "
+                    f"revision {self.revision}"
                 )
             if self.skip:
                 self.skip -= 1

@@ -256,7 +256,7 @@ class WatchRegistry:
                 self._deliver(feed, events.events)
             elif events.watch > link.last_id:
                 raise ProtocolViolation(
-                    f"sent events to watch {events.watch}, which does not exist"
+                    f"the node sent events to watch {events.watch}, which does not exist"
                 )
         # Ends come first: a progress notification does not cover a watch that has ended.
         for ended in frame.ended:

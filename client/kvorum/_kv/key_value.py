@@ -216,7 +216,10 @@ class KeyValue:
         positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
         is_spread = len(positions) > 1
         if atomic and is_spread:
-            raise SeveralPartitions("the range spans several partitions: give its keys one {tag}")
+            raise SeveralPartitions(
+                "the range spans several partitions, so it cannot be deleted atomically: give "
+                "its keys a common hash tag such as {tag}"
+            )
         deleted, revision = 0, 0
         items: list[Item] = []
         while positions:
@@ -535,8 +538,8 @@ class KeyValue:
             groups = table.groups_of_range(key, range_end)
             if revision and len(groups) > 1:
                 raise SeveralPartitions(
-                    "the range spans several partitions, whose revisions differ: give its keys "
-                    "one {tag}, or leave out the revision"
+                    "the range spans several partitions, whose revisions differ: give its keys a "
+                    "common hash tag such as {tag}, or leave out the revision"
                 )
 
             def start(group: int, page: Query) -> Pending[ScanResult]:

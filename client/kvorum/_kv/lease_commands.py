@@ -87,7 +87,9 @@ class LeaseMethods(KeyValue):
         renewed = {group: ttl_ms for group, (ttl_ms,) in results.items() if ttl_ms}
         if 0 < len(renewed) < len(results) and await request.needs_all_groups(lease, renewed):
             await request.revoke(lease, renewed)  # if this fails, the rest expires after its ttl
-            raise LeaseNotFound(f"lease {lease} has ended in some partitions; grant a new one")
+            raise LeaseNotFound(
+                f"lease {lease} has expired or was revoked in some partitions; grant a new one"
+            )
         if errors:
             error = first_error(errors)
             raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error

@@ -77,8 +77,9 @@ async def complete_reads(
             (counts if read.range_end else gets).append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
-                f"txn was applied at revision {response.revision}, but its results exceed one page "
-                f"and no revision holds the value that it read from {read.key!r}; do not retry it"
+                f"txn was applied at revision {response.revision}, but its results exceed one "
+                f"page and the value that it read from {read.key!r} cannot be fetched from the "
+                "history; do not retry it"
             )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):

@@ -434,7 +434,8 @@ def _as_places(given: Any) -> dict[int, int]:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):
         raise InvalidRequest(
-            f"from_revision is {given!r}; it must be a revision or the value of Watch.places"
+            f"from_revision is {given!r}; it must be a revision, or the revisions per partition "
+            "that Watch.places returns"
         ) from None
 
 

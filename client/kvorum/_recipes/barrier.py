@@ -192,7 +192,7 @@ class DoubleBarrier:
                 contender.lose()
                 return
             if not contender.is_held:
-                raise LeaseLost(f"the lease expired while entering {self._name!r}")
+                raise LeaseLost(f"the lease expired while entering the barrier {self._name!r}")
         except BaseException:
             contender.abandon()
             raise

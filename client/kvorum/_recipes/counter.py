@@ -49,7 +49,9 @@ class Counter:
         if mode not in get_args(CounterMode):
             raise InvalidRequest(f"mode is {mode!r}; it must be one of {get_args(CounterMode)}")
         if mode == "striped" and (minimum, maximum) != (None, None):
-            raise InvalidRequest("a striped counter has no bounds; omit minimum and maximum")
+            raise InvalidRequest(
+                "mode 'striped' does not support bounds on the counter; omit minimum and maximum"
+            )
         self._client = client
         self._name = key = as_key(name)
         self._mode = mode

@@ -148,7 +148,10 @@ class Lock:
             message = f"{self._name} was held by others"
             waiting = self._queue.prefix, current_owner()
             if waiting in self._client.waiting:
-                raise InvalidRequest(f"this thread is already waiting for {self._name}")
+                raise InvalidRequest(
+                    f"this thread is already waiting for {self._name}; it cannot acquire it twice "
+                    "concurrently"
+                )
             self._client.waiting.add(waiting)
             try:
                 async with wait_timeout(self._timeout, Locked, message) as begin:

@@ -87,7 +87,10 @@ class Optimistic:
         turn = self._client.turns.setdefault(self._key, Turn())
         owner = current_owner()
         if turn.owner is owner:
-            raise InvalidRequest(f"{self._key!r} is being updated by the same thread or task")
+            raise InvalidRequest(
+                f"{self._key!r} is being updated by the same thread or task; updates of one key "
+                "cannot be nested"
+            )
         try:
             async with asyncio.timeout_at(budget.deadline):
                 await turn.lock.acquire()

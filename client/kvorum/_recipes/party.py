@@ -63,7 +63,10 @@ class Presence:
 
     def _taken(self) -> Contender:
         if self._contender is None:
-            raise InvalidRequest("the party was not joined; join it with 'async with'")
+            raise InvalidRequest(
+                "this process has not joined the party (a group of live members); use this "
+                "object inside its 'async with' block"
+            )
         return self._contender
 
     async def __aenter__(self) -> Self:

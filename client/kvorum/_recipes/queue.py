@@ -138,7 +138,10 @@ class Job:
 
     def _present(self) -> Taken:
         if self._taken is None:
-            raise InvalidRequest("there is no job yet; take it with 'async with'")
+            raise InvalidRequest(
+                "no job has been taken from the queue yet; use this object inside its 'async "
+                "with' block"
+            )
         return self._taken
 
     @property

@@ -27,7 +27,9 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
             f"the name of a {kind} has {len(encoded)} bytes; it must have 1 to {most}"
         )
     if b"\x00" in encoded or encoded.startswith(b"}"):
-        raise InvalidRequest(f"the name {name!r} has a zero byte or begins with a closing brace")
+        raise InvalidRequest(
+            f"the name {name!r} must not contain a zero byte or begin with a closing brace"
+        )
     has_tag = tag_of(encoded) != encoded
     if namespace and b"}" in encoded and not has_tag:  # a node could not find the start of the name
         raise InvalidRequest(

@@ -73,8 +73,8 @@ class ThreePhaseCoordinator:
             if isinstance(error, TransactionAborted):
                 self.phase = Phase.DROPPED
                 raise TransactionAborted(
-                    "a group timed out waiting for the second phase and dropped the transaction; "
-                    "nothing was written"
+                    "a partition timed out waiting for the second phase of the commit and "
+                    "aborted the transaction; nothing was written"
                 ) from error
         if errors:
             raise self.late() from errors[0]

@@ -355,7 +355,9 @@ class Transaction:
         _check_sizes(parts)
         self._attempted = parts
         if self._parts.writes and budget.is_exhausted:
-            raise DeadlineExceeded("no time is left to commit the transaction; nothing was written")
+            raise DeadlineExceeded(
+                "the timeout expired before the transaction could commit; nothing was written"
+            )
         while True:
             started_at = loop.time()
             try:

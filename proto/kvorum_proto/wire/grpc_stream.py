@@ -177,6 +177,6 @@ async def _connected(channel: grpc.aio.Channel) -> None:
     state = channel.get_state(try_to_connect=True)
     while state is not grpc.ChannelConnectivity.READY:
         if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
-            raise StreamBroken("no connection by gRPC")
+            raise StreamBroken("cannot establish a gRPC connection")
         await channel.wait_for_state_change(state)
         state = channel.get_state(try_to_connect=True)

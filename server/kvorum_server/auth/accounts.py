@@ -149,7 +149,7 @@ class AccountTable:
         if known is not None:
             if known.password == command.password and set(known.roles) == set(command.roles):
                 return  # the command is a retry
-            raise CatalogRejection(f"there is a user {command.name!r} already")
+            raise CatalogRejection(f"user {command.name!r} already exists")
         check_name("user", command.name)
         if len(self.users) >= USERS_MAX:
             raise CatalogRejection(f"there are {USERS_MAX} users already; remove one first")
@@ -195,7 +195,7 @@ class AccountTable:
         for capability in command.capabilities_granted:
             if capability not in CAPABILITIES:
                 choices = ", ".join(CAPABILITIES)
-                raise CatalogRejection(f"{capability!r} is no capability; there are {choices}")
+                raise CatalogRejection(f"{capability!r} is not a capability; use one of {choices}")
         capabilities = {*role.capabilities, *command.capabilities_granted}
         role.capabilities[:] = sorted(capabilities - {*command.capabilities_revoked})
         grants = _merge_grants(role.grants, command.granted, command.revoked)
@@ -217,8 +217,8 @@ class AccountTable:
     def _set_enabled(self, enabled: bool) -> None:
         if enabled and not _administrators(self.users.values(), self.roles):
             raise CatalogRejection(
-                "nobody could change users any more: give a user a role with the capability "
-                "'users' first"
+                "auth cannot be enabled because no user could manage users: give a user a role "
+                "with the capability 'users' first"
             )
         self.state = _changed(self.state, enabled=enabled)
         if not enabled:
@@ -235,7 +235,8 @@ class AccountTable:
         elif serial not in revoked:
             if len(command.name.encode()) > REVOKED_NAME_BYTES_MAX:
                 raise CatalogRejection(
-                    f"the name of a certificate has at most {REVOKED_NAME_BYTES_MAX} bytes"
+                    "the name of a revoked certificate must have at most "
+                    f"{REVOKED_NAME_BYTES_MAX} bytes"
                 )
             if len(revoked) >= REVOKED_MAX:
                 raise CatalogRejection(
@@ -252,8 +253,8 @@ class AccountTable:
         """
         if self.enabled and not _administrators(users.values(), roles):
             raise CatalogRejection(
-                "nobody would be left who may change users; give another one the capability "
-                "'users' first"
+                "this change would leave no user who can manage users; give another user a role "
+                "with the capability 'users' first"
             )
         self.users, self.roles = users, roles
 
@@ -264,7 +265,7 @@ class AccountTable:
 
     def _role(self, name: str) -> Role:
         if name not in self.roles:
-            raise CatalogRejection(f"no role is named {name!r}; 'kvorum role add' makes one")
+            raise CatalogRejection(f"no role is named {name!r}; create it with 'kvorum role add'")
         return self.roles[name]
 
     def check_invariants(self) -> None:
@@ -287,8 +288,8 @@ def check_name(kind: str, name: str) -> None:
     fits = 0 < len(name.encode()) <= NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name or ":" in name:
         raise CatalogRejection(
-            f"{name!r} is no name of a {kind}: it has 1 to {NAME_BYTES_MAX} bytes, no colon, and "
-            "no blank at its ends"
+            f"{name!r} is not a valid {kind} name: use 1 to {NAME_BYTES_MAX} bytes of printable "
+            "characters, without colons or leading or trailing spaces"
         )
 
 
@@ -298,11 +299,13 @@ def check_password(password: PasswordHash) -> None:
     is_power = cost & (cost - 1) == 0
     if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
         raise CatalogRejection(
-            f"the cost of a password is a power of two from {COST_MIN} to {COST_MAX}"
+            f"the scrypt cost of a password hash must be a power of two from {COST_MIN} to "
+            f"{COST_MAX}, and the hash must need 1 to {MEMORY_MAX} bytes of memory"
         )
     if password.parallelism != 1 or len(password.salt) < 16 or len(password.hash) != 32:
         raise CatalogRejection(
-            "a password is hashed with 16 bytes of salt, to 32 bytes, one lane at a time"
+            "a password hash must have 32 bytes, a salt of at least 16 bytes and an scrypt "
+            "parallelism of 1"
         )
 
 
@@ -313,11 +316,11 @@ def _merge_grants(
     found = {(one.key, one.range_end): (one.read, one.write) for one in present}
     for one in granted:
         if not one.read and not one.write:
-            raise CatalogRejection("a grant is to read, to write, or both")
+            raise CatalogRejection("a grant must allow read, write or both")
         if not one.key and not one.range_end:
-            raise CatalogRejection("a grant names a key or a range")
+            raise CatalogRejection("a grant must specify a key or a range")
         if one.range_end not in (b"", b"\x00") and one.range_end <= one.key:
-            raise CatalogRejection("a granted range ends before it begins")
+            raise CatalogRejection("the range_end of a grant must be greater than its key")
         read, write = found.get((one.key, one.range_end), (False, False))
         found[one.key, one.range_end] = read or one.read, write or one.write
     for one in revoked:

@@ -62,7 +62,10 @@ class BackupService:
         try:
             asked = BackupRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(Status.INVALID_ARGUMENT, f"not a BackupRequest: {error}")
+            await context.abort(
+                Status.INVALID_ARGUMENT,
+                f"the request is not a valid BackupRequest message: {error}",
+            )
         self._streams += 1
         try:
             await self._stream(asked, context)

@@ -130,10 +130,13 @@ class ClientStreams:
             is_administrator=permissions is not None and permissions.is_administrator,
         )
         if exceeded == "total":
-            raise TooManyStreams(f"this node serves its limit of {limit} clients")
+            raise TooManyStreams(
+                f"this node has reached its limit of {limit} clients; try another node"
+            )
         if exceeded == "user":
             raise TooManyStreams(
-                f"this user has {own_max} connections to this node ({reason}); close unused clients"
+                f"this user has reached the limit of {own_max} connections to this node "
+                f"({reason}); close unused clients"
             )
         self._greeted[number] = user
         self._by_user[user] += 1
@@ -154,7 +157,7 @@ class ClientStreams:
     def check_hello(self, frame: ClientFrame | WatchFrame) -> None:
         """Validate the hello in the first frame. Raise BadFrame if it is missing or invalid."""
         if not frame.HasField("hello"):
-            raise BadFrame("the first frame of a stream must carry a hello")
+            raise BadFrame("the first frame of a stream must carry a hello (the handshake message)")
         if frame.hello.wire_version != WIRE_VERSION:
             raise BadFrame(
                 f"client wire version {frame.hello.wire_version}; this node speaks {WIRE_VERSION}: "
@@ -162,7 +165,8 @@ class ClientStreams:
             )
         if frame.hello.namespace or frame.hello.credential:
             raise BadFrame(
-                "this version does not support namespaces or credentials in the hello; omit them"
+                "this version does not support namespaces or credentials in the handshake "
+                "(hello); omit them"
             )
         ours = self.hello().cluster_id
         if ours and frame.hello.cluster_id not in (b"", ours):
@@ -283,4 +287,4 @@ class ClientStream(QueuedStream[Item]):
 def check_size(data: bytes) -> None:
     """Raise BadFrame if a frame exceeds the size limit."""
     if len(data) > CLIENT_MESSAGE_BYTES_MAX:
-        raise BadFrame(f"a frame of {len(data)} bytes; at most {CLIENT_MESSAGE_BYTES_MAX}")
+        raise BadFrame(f"the frame has {len(data)} bytes; the limit is {CLIENT_MESSAGE_BYTES_MAX}")

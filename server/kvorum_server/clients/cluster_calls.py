@@ -37,7 +37,10 @@ class ClusterCalls:
         try:
             status_request = StatusRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(Status.INVALID_ARGUMENT, f"not a StatusRequest: {error}")
+            await context.abort(
+                Status.INVALID_ARGUMENT,
+                f"the request is not a valid StatusRequest message: {error}",
+            )
         return self._status(status_request).SerializeToString()
 
     async def transfer(self, request: bytes, context: ServicerContext) -> bytes:
@@ -45,7 +48,10 @@ class ClusterCalls:
         try:
             message = TransferRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(Status.INVALID_ARGUMENT, f"not a TransferRequest: {error}")
+            await context.abort(
+                Status.INVALID_ARGUMENT,
+                f"the request is not a valid TransferRequest message: {error}",
+            )
         directory = self._directory
         members = {name: identity for identity, (name, _) in directory.addresses().items()}
         target = members.get(message.target)
@@ -60,7 +66,10 @@ class ClusterCalls:
         try:
             CompareRequest.FromString(request)
         except DecodeError as error:
-            await context.abort(Status.INVALID_ARGUMENT, f"not a CompareRequest: {error}")
+            await context.abort(
+                Status.INVALID_ARGUMENT,
+                f"the request is not a valid CompareRequest message: {error}",
+            )
         self._post(StateCheckRequested())
         groups = self._status(StatusRequest()).groups
         led = [group.group for group in groups if group.role == "leader"]

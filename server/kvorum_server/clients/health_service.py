@@ -46,7 +46,9 @@ class HealthService:
         """Handle ``Check``."""
         service = await _service_in(request, context)
         if service not in self._services:
-            await context.abort(Status.NOT_FOUND, "this node has no service of that name")
+            await context.abort(
+                Status.NOT_FOUND, "the health check names a service that this node does not have"
+            )
         return self._response(service)
 
     async def list(self, request: bytes, context: ServicerContext) -> bytes:
@@ -79,4 +81,6 @@ async def _service_in(request: bytes, context: ServicerContext) -> str:
         # Only short names can match, and a watch keeps the name.
         return str(HealthCheckRequest.FromString(request).service)[:200]
     except DecodeError:
-        await context.abort(Status.INVALID_ARGUMENT, "the request is not a HealthCheckRequest")
+        await context.abort(
+            Status.INVALID_ARGUMENT, "the request is not a valid HealthCheckRequest message"
+        )

@@ -74,7 +74,9 @@ class Logins:
         try:
             asked = LoginRequest.FromString(request)
         except DecodeError:
-            await context.abort(Status.INVALID_ARGUMENT, "not a LoginRequest")
+            await context.abort(
+                Status.INVALID_ARGUMENT, "the request is not a valid LoginRequest message"
+            )
         try:
             token = self.issue(await self.check(asked.user, asked.password, context.caller))
         except LoginRefused as refusal:
@@ -86,7 +88,9 @@ class Logins:
         try:
             asked = WhoAmIRequest.FromString(request)
         except DecodeError:
-            await context.abort(Status.INVALID_ARGUMENT, "not a WhoAmIRequest")
+            await context.abort(
+                Status.INVALID_ARGUMENT, "the request is not a valid WhoAmIRequest message"
+            )
         enabled, caller = self._access.is_enforced, context.caller
         try:
             name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
@@ -112,7 +116,8 @@ class Logins:
             raise LoginRefused(status_of(error), error.message)
         if not isinstance(identity, Identity):
             raise LoginRefused(
-                Status.UNAVAILABLE, "this node has no current copy of the users; retry"
+                Status.UNAVAILABLE,
+                "this node's copy of the user accounts is missing or stale; try again",
             )
         if identity == RESCUE:
             return identity.name, "token"
@@ -180,7 +185,11 @@ class Logins:
 
     def _check_key(self) -> None:
         if not self._access.can_issue:
-            raise LoginRefused(Status.UNAVAILABLE, "the catalog has no leader yet; try again")
+            raise LoginRefused(
+                Status.UNAVAILABLE,
+                "the cluster has not created its token signing key yet, which requires a leader "
+                "of group 0; try again",
+            )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
         """Return the user who has this password. Raise LoginRefused.
@@ -265,5 +274,5 @@ def _check_encrypted(caller: RemoteCaller) -> None:
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRefused(
             Status.FAILED_PRECONDITION,
-            "a password must not travel in the clear: connect by TLS",
+            "a password must not be sent unencrypted: connect with TLS",
         )

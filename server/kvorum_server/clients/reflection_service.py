@@ -35,7 +35,10 @@ class ReflectionService:
             try:
                 request = reflection_pb2.ServerReflectionRequest.FromString(message)
             except DecodeError:
-                await context.abort(Status.INVALID_ARGUMENT, "not a ServerReflectionRequest")
+                await context.abort(
+                    Status.INVALID_ARGUMENT,
+                    "the request is not a valid ServerReflectionRequest message",
+                )
             for response in self._servicer.ServerReflectionInfo(iter([request]), None):
                 await context.write(response.SerializeToString())
 

@@ -53,7 +53,7 @@ class RequestStream(ClientStream[Reply]):
         try:
             frame = ClientFrame.FromString(data)
         except DecodeError:
-            raise BadFrame("not a client frame") from None
+            raise BadFrame("the frame is not a valid ClientFrame message") from None
         if not self.is_greeted:
             self.greet(frame)
         proposals, inquiries = frame.proposals[:], frame.inquiries[:]
@@ -222,7 +222,9 @@ class RequestStreams:
         for proposal in proposals:
             ids = tuple(proposal.ids[:])
             if not ids:
-                raise BadFrame("commands without ids")
+                raise BadFrame(
+                    "a batch of commands has no request ids; send one id for each command"
+                )
             urgent = proposal.urgent
             if urgent:
                 is_admitted = self._shares.take(
@@ -241,7 +243,10 @@ class RequestStreams:
         for inquiry in inquiries:
             ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
             if len(ids) != len(queries):
-                raise BadFrame(f"{len(queries)} queries came with {len(ids)} ids")
+                raise BadFrame(
+                    f"a batch has {len(queries)} queries but {len(ids)} request ids; send one id "
+                    "for each query"
+                )
             queried = Queried(number, inquiry.group, ids, queries, identity)
             if ids and not self.query(queried, len(ids) * each_bytes):
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)

@@ -49,11 +49,12 @@ class WatchStream(ClientStream[Watched]):
         try:
             frame = WatchFrame.FromString(data)
         except DecodeError:
-            raise BadFrame("not a watch frame") from None
+            raise BadFrame("the frame is not a valid WatchFrame message") from None
         for created in frame.created:
             if created.watch <= self._newest:
                 raise BadFrame(
-                    f"watch {created.watch} after {self._newest}: ids must increase, from 1"
+                    f"the new watch id {created.watch} is not greater than {self._newest}: ids "
+                    "must increase, starting at 1"
                 )
             self._newest = created.watch
         if not self.is_greeted:

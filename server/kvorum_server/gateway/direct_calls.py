@@ -314,8 +314,8 @@ class WriteCall(DirectCall):
             level = (await client.membership(timeout=timeout)).level
         if level < REQUEST_IDS_LEVEL:
             raise LevelTooLow(
-                f"request ids need feature level {REQUEST_IDS_LEVEL}, this cluster has {level}; "
-                f"when all nodes are upgraded: kvorum cluster level {REQUEST_IDS_LEVEL}"
+                f"request ids need feature level {REQUEST_IDS_LEVEL}, but this cluster has "
+                f"{level}; upgrade all nodes, then run 'kvorum cluster level {REQUEST_IDS_LEVEL}'"
             )
 
     def _submit(self, caller: Caller) -> None:

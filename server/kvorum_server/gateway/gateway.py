@@ -229,7 +229,11 @@ class Gateway:
         for (method, caller, is_anonymous), contexts in list(self._streaming.items()):
             error = self._guard.refuse(f"Store/{method}", caller)
             if error is None and is_anonymous and self._guard.identity(caller) is not None:
-                error = Error(code=UNAVAILABLE, message="auth was enabled; resume the call")
+                error = Error(
+                    code=UNAVAILABLE,
+                    message="auth was enabled after this call started; start the call again with "
+                    "credentials",
+                )
             if error is not None:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
                 for context in list(contexts):

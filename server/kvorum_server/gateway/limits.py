@@ -39,8 +39,8 @@ class StreamLimit:
         if not self._shares.take(connection, count, 0):
             option, limit = self._node
             raise Busy(
-                f"this connection has its share of the node's {option} ({limit}) {self._noun}; "
-                "close some or use another node"
+                f"this connection has used up its fair share of the node's limit of {limit} "
+                f"{self._noun} ({option}); close some or use another node"
             )
         self._by_user[user] += count
         try:
@@ -54,7 +54,10 @@ class StreamLimit:
     def _check(self, holder: str, option: tuple[str, int], wanted: int) -> None:
         name, limit = option
         if 0 < limit < wanted:
-            raise Busy(f"{holder} has {name} ({limit}) {self._noun} on this node; close some")
+            raise Busy(
+                f"{holder} has reached the limit of {limit} {self._noun} on this node ({name}); "
+                "close some"
+            )
 
 
 class Limits:

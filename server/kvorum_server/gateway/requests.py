@@ -42,7 +42,9 @@ def parse(kind: type[M], request: bytes) -> M:
     try:
         message = kind.FromString(request)
     except DecodeError:
-        raise InvalidRequest(f"not a {kind.__name__}, or nested too deeply") from None
+        raise InvalidRequest(
+            f"the request is not a valid {kind.__name__} message, or is nested too deeply"
+        ) from None
     message.DiscardUnknownFields()
     size = message.ByteSize()
     # The sizes also differ if the client encodes a message differently.
@@ -140,7 +142,8 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
             raise InvalidRequest("an operation of the txn is empty")
         if kind.startswith("lease_"):
             raise InvalidRequest(
-                "a lease spans all partitions and cannot be changed in a txn: use the lease calls"
+                "a txn cannot grant, renew or revoke a lease, because a lease spans all "
+                "partitions: use the lease calls"
             )
         if kind == "txn":
             check_txn(operation.txn, depth + 1)

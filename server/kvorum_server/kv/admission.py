@@ -137,7 +137,8 @@ class Admission:
             raise _invalid("a sequential put creates a new key; omit ignore_value and ignore_lease")
         if put.sequential and self._tokens is not None and tag_of(key) == key:
             raise _invalid(
-                "the key of a sequential put needs a {tag} that determines its partition"
+                "the key of a sequential put must contain a hash tag such as {tag}, which "
+                "determines its partition"
             )
 
     def _delete(self, delete: Delete) -> None:

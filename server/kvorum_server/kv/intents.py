@@ -43,7 +43,10 @@ class Intents:
             for _, version in versions.scan(scan.key, scan.range_end):
                 if budget.keys_left == 0:
                     raise Rejection(
-                        ErrorCode.RANGE_TOO_LARGE, "the transaction has scanned too many keys"
+                        ErrorCode.RANGE_TOO_LARGE,
+                        "the transaction has scanned too many keys to validate at commit; scan "
+                        "smaller ranges",
+                        legacy_message="the transaction has scanned too many keys",
                     )
                 budget.keys_left -= 1
                 count += 1
@@ -76,7 +79,9 @@ class Intents:
             lease = self._leases.find(lease_of(version))
             if lease is not None and lease.is_ending:
                 raise Rejection(
-                    ErrorCode.LOCKED, "the lease of a key has ended and the key is being deleted"
+                    ErrorCode.LOCKED,
+                    "a key that the transaction read is being deleted because its lease has "
+                    "expired or was revoked; try again",
                 )
 
     def _intent(self, operation: Operation) -> Operation:
@@ -93,7 +98,11 @@ class Intents:
                 number, _ = self._operations.sum_of(operation.increment)
                 return Operation(put=Put(key=key, value=b"%d" % number, ignore_lease=True))
             case _:
-                raise Rejection(ErrorCode.MALFORMED, "a transaction puts, deletes and increments")
+                raise Rejection(
+                    ErrorCode.MALFORMED,
+                    "a transaction can write only with put, delete and increment",
+                    legacy_message="a transaction puts, deletes and increments",
+                )
 
     def write(self, part: TransactionPart) -> None:
         """Apply the prepared writes in `part`.
@@ -113,4 +122,8 @@ class Intents:
 
 
 def _conflict(what: str) -> Rejection:
-    return Rejection(ErrorCode.CONFLICT, f"{what} that the transaction has read was changed")
+    return Rejection(
+        ErrorCode.CONFLICT,
+        f"{what} that the transaction has read was changed by another write; retry the transaction",
+        legacy_message=f"{what} that the transaction has read was changed",
+    )

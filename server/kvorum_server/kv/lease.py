@@ -193,7 +193,10 @@ class LeaseTable:
             raise Rejection(ErrorCode.LEASE_EXISTS, f"lease {identity} exists; choose another id")
         if len(self._leases) >= self._leases_max:
             raise Rejection(
-                ErrorCode.LIMIT_EXCEEDED, f"the group has leases_max ({self._leases_max}) leases"
+                ErrorCode.LIMIT_EXCEEDED,
+                f"the group has reached its limit of {self._leases_max} leases (leases_max); "
+                "revoke some, or use fewer keys with a ttl",
+                legacy_message=f"the group has leases_max ({self._leases_max}) leases",
             )
         # The key leaves the lease `replaced`. A private one ends, so the count is unchanged.
         old = self._leases.get(replaced)
@@ -201,8 +204,8 @@ class LeaseTable:
         if not is_refresh and 0 < self.user_leases_max <= self.owners.count(self.user):
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
-                f"this user has user_leases_max ({self.user_leases_max}) leases in the group; "
-                "revoke some, or use fewer keys with a ttl",
+                f"this user has reached the limit of {self.user_leases_max} leases in the group "
+                "(user_leases_max); revoke some, or use fewer keys with a ttl",
             )
         if identity == 0:
             identity = self._choose()
@@ -249,15 +252,27 @@ class LeaseTable:
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} does not exist")
         if lease.is_ending:
-            raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {identity} is ending")
+            raise Rejection(
+                ErrorCode.LEASE_NOT_FOUND,
+                f"lease {identity} has expired or was revoked; grant a new one",
+                legacy_message=f"lease {identity} is ending",
+            )
         if identity == present_lease:
             return
         if lease.is_private:
-            raise Rejection(ErrorCode.INVALID_REQUEST, f"lease {identity} belongs to another key")
+            raise Rejection(
+                ErrorCode.INVALID_REQUEST,
+                f"lease {identity} was created for the ttl of another key and cannot be shared; "
+                "grant a separate lease",
+                legacy_message=f"lease {identity} belongs to another key",
+            )
         if lease.keys >= self._keys_max:
             raise Rejection(
                 ErrorCode.LIMIT_EXCEEDED,
-                f"lease {identity} has lease_keys_max ({self._keys_max}) keys; grant another",
+                f"lease {identity} has reached its limit of {self._keys_max} keys "
+                "(lease_keys_max); grant another lease",
+                legacy_message=f"lease {identity} has lease_keys_max ({self._keys_max}) keys; "
+                "grant another",
             )
 
     def move(self, escaped: bytes, source: int, target: int) -> None:

@@ -262,8 +262,9 @@ class LockQueue:
             raise Rejection(
                 ErrorCode.CONFLICT,
                 (
-                    "a stalled transaction has locked the keys; retry after its commit timeout has "
-                    "released them"
+                    "a stalled transaction has locked the keys; retry after its commit timeout, "
+                    "when "
+                    "the locks are released"
                 ),
             )
         return False

@@ -163,7 +163,11 @@ class LockTable:
 
 def locked() -> Rejection:
     """Return the Rejection for a request that conflicts with a lock."""
-    return Rejection(ErrorCode.LOCKED, "a transaction that is about to end has a lock; try again")
+    return Rejection(
+        ErrorCode.LOCKED,
+        "a key is locked by a transaction that is committing; try again",
+        legacy_message="a transaction that is about to end has a lock; try again",
+    )
 
 
 def yielded() -> Rejection:

@@ -46,7 +46,7 @@ from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
 from kvorum_server.kv.queries import Queries
-from kvorum_server.kv.rejection import Rejection, encoded_error
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
 from kvorum_server.kv.scan import Budget
 from kvorum_server.kv.session import EXPIRED, SessionTable
@@ -63,8 +63,10 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
 
-NO_COMMAND = encoded_error(
-    ErrorCode.MALFORMED, "the submission has no command that a partition knows"
+NO_COMMAND = Rejection(
+    ErrorCode.MALFORMED,
+    "the request contains no command that a partition supports",
+    legacy_message="the submission has no command that a partition knows",
 )
 NO_LIMITS = UserLimits()
 
@@ -309,7 +311,7 @@ class KvMachine:
         """Run one command. A Rejection becomes its result; any other exception stops the node."""
         handler = self._handlers.get(arm) if arm is not None else None
         if handler is None or arm is None:
-            return NO_COMMAND
+            return NO_COMMAND.stored_result(self._transactions.level)
         transactions = self._transactions
         must_yield = submission.must_yield and transactions.level >= RESERVATION_LEVEL
         transactions.must_yield = must_yield
@@ -322,7 +324,7 @@ class KvMachine:
         except Rejection as rejection:
             self._range_was_rejected |= rejection.error.code == ErrorCode.RANGE_TOO_LARGE
             is_locked = rejection.error.code == ErrorCode.LOCKED
-            result = rejection.result().SerializeToString()
+            result = rejection.stored_result(transactions.level)
         if is_locked or transactions.queue.has_waiters:
             transactions.queue.record_result(
                 submission, result, transactions.stamp, transactions.level

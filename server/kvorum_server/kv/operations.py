@@ -64,7 +64,12 @@ class Operations:
             self._locks.check_write(key)
         present = versions.get(key)
         if present is None and (put.ignore_value or put.ignore_lease):
-            raise Rejection(ErrorCode.KEY_NOT_FOUND, "there is no value or lease to keep")
+            raise Rejection(
+                ErrorCode.KEY_NOT_FOUND,
+                "the key does not exist, so ignore_value or ignore_lease has no value or lease "
+                "to keep; put the key without these options",
+                legacy_message="there is no value or lease to keep",
+            )
         if lease:
             self._leases.check_key(lease, 0 if present is None else lease_of(present))
         if present is not None:
@@ -127,7 +132,9 @@ class Operations:
             to_delete.append((key, version))
         if next_key and delete.atomic:
             raise Rejection(
-                ErrorCode.RANGE_TOO_LARGE, "the range is too large to be deleted in one step"
+                ErrorCode.RANGE_TOO_LARGE,
+                "the range is too large to be deleted atomically; delete it in parts",
+                legacy_message="the range is too large to be deleted in one step",
             )
         for key, version in to_delete:
             versions.delete(key)
@@ -184,7 +191,9 @@ class Operations:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
         if whole and lease.keys > budget.keys_left:
             raise Rejection(
-                ErrorCode.RANGE_TOO_LARGE, "the lease has too many keys to end in a transaction"
+                ErrorCode.RANGE_TOO_LARGE,
+                "the lease has too many keys to be revoked inside a txn; revoke it separately",
+                legacy_message="the lease has too many keys to end in a transaction",
             )
         answer = result.lease_revoke
         answer.deleted = self._end_lease(revoke.lease, budget, whole=whole)
@@ -241,7 +250,10 @@ class Operations:
             if query.range_end:
                 raise Rejection(
                     ErrorCode.INVALID_REQUEST,
-                    "a transaction reads the past key by key; read the range with a query",
+                    "a txn can read only single keys at a past revision; read the range outside "
+                    "the txn",
+                    legacy_message="a transaction reads the past key by key; read the range with "
+                    "a query",
                 )
             check_revision(versions, query.revision)
         elif self._locks.held:
@@ -263,10 +275,16 @@ class Operations:
 def check_revision(versions: Versions, revision: int) -> None:
     """Raise Rejection if `revision` is negative, in the future or compacted."""
     if revision < 0:
-        raise Rejection(ErrorCode.INVALID_REQUEST, f"{revision} is no revision; 0 means now")
+        raise Rejection(
+            ErrorCode.INVALID_REQUEST,
+            f"revision {revision} is negative; use 0 for the current revision",
+            legacy_message=f"{revision} is no revision; 0 means now",
+        )
     if revision > versions.revision:
         raise Rejection(
-            ErrorCode.FUTURE_REVISION, f"revision {revision} is ahead of {versions.revision}"
+            ErrorCode.FUTURE_REVISION,
+            f"revision {revision} is in the future; the current revision is {versions.revision}",
+            legacy_message=f"revision {revision} is ahead of {versions.revision}",
         )
     if revision < versions.compacted_revision:
         raise compacted(versions, revision)
@@ -285,7 +303,12 @@ def compacted(versions: Versions, revision: int) -> Rejection:
 def _spend(budget: Budget, version: bytes) -> None:
     """Count a returned previous value against the response size limit, or raise Rejection."""
     if not budget.take(len(version)):
-        raise Rejection(ErrorCode.LIMIT_EXCEEDED, "the answers of the transaction are too large")
+        raise Rejection(
+            ErrorCode.LIMIT_EXCEEDED,
+            "the previous values that the txn returns do not fit into one response; request "
+            "fewer of them, or split the txn",
+            legacy_message="the answers of the transaction are too large",
+        )
 
 
 def _integer(value: bytes) -> int:

@@ -4,24 +4,40 @@ A rejection is an ordinary result: it depends only on replicated state, is store
 is sent to the client. Inside the state machine it is an exception, so that a txn can abort in any
 operation; ``machine`` converts it to a Result. Any other exception is a bug and stops the node.
 
-Do not reword a message that apply can produce. It is stored and hashed, so it must be identical on
-replicas that run different releases.
+The message of a rejected command is stored and hashed, so it must be identical on replicas that run
+different releases. Rewording it therefore requires a new feature level; see ``legacy_message``.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
 from kvorum_proto.wire.tokens import TokenRange
 
+REWORDED_LEVEL = 5
+"""The first feature level at which a rejected command does not store its ``legacy_message``."""
+
 
 class Rejection(Exception):
-    """A rejected command or query, with an error code and a one-line message."""
+    """A rejected command or query, with an error code and a one-line message.
 
-    def __init__(self, code: ErrorCode, message: str, *, oldest_revision: int = 0) -> None:
+    `legacy_message` is the text that releases up to 0.2 store instead of `message`. Never edit it.
+    """
+
+    def __init__(
+        self, code: ErrorCode, message: str, *, legacy_message: str = "", oldest_revision: int = 0
+    ) -> None:
         super().__init__(message)
         self.error = Error(code=code, message=message, oldest_revision=oldest_revision)
+        self._legacy_message = legacy_message
 
     def result(self) -> Result:
         """Return a Result that carries this error."""
         return Result(error=self.error)
+
+    def stored_result(self, level: int) -> bytes:
+        """Return the encoded Result that every replica stores for an entry of feature `level`."""
+        result = self.result()
+        if self._legacy_message and level < REWORDED_LEVEL:
+            result.error.message = self._legacy_message
+        return result.SerializeToString()
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:

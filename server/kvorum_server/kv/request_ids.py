@@ -30,11 +30,12 @@ EXPIRY_ROWS = 1024
 
 REUSED = encoded_error(
     ErrorCode.REQUEST_ID_REUSED,
-    "another command came under this request id before; nothing was applied; choose a new id",
+    "this request id was already used for a different command; nothing was applied; choose a new "
+    "id",
 )
 FULL = encoded_error(
     ErrorCode.REQUEST_IDS_FULL,
-    "the group remembers as many requests as request_ids_bytes_max allows; nothing was applied; "
+    "the group's storage for request ids is full (request_ids_bytes_max); nothing was applied; "
     "try again later, or without a request id",
 )
 

@@ -38,29 +38,36 @@ EXPIRY_ROWS = 1024
 
 EXPIRED = encoded_error(
     ErrorCode.SESSION_EXPIRED,
-    "the session is unknown or expired; nothing was applied; open another",
+    "the session is unknown or expired; nothing was applied; open a new session",
 )
 STALE = encoded_error(
     ErrorCode.STALE_SEQUENCE,
-    "the client has acknowledged this sequence; a late copy is not applied",
+    "the client has already acknowledged the result of this sequence number, so this late "
+    "duplicate was not applied",
 )
 BEYOND_WINDOW = encoded_error(
     ErrorCode.WINDOW_EXCEEDED,
-    "too far beyond the acknowledged sequences; acknowledge answers first",
+    "the sequence number is at least session_window ahead of the acknowledged ones; acknowledge "
+    "earlier results first",
 )
 TOO_MANY_BYTES = encoded_error(
-    ErrorCode.LIMIT_EXCEEDED, "the session stores too many bytes; acknowledge answers first"
+    ErrorCode.LIMIT_EXCEEDED,
+    "the session's unacknowledged results have reached session_bytes_max; acknowledge earlier "
+    "results first",
 )
 TOO_MANY_SESSIONS = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
-    "the group has sessions_max sessions; try again when some have expired",
+    "the group has reached its session limit (sessions_max); try again when some sessions have "
+    "expired",
 )
 TOO_MANY_USER_SESSIONS = encoded_error(
     ErrorCode.LIMIT_EXCEEDED,
-    "this user has user_sessions_max sessions in the group; close clients that are not in use",
+    "this user has reached the session limit in the group (user_sessions_max); close clients "
+    "that are not in use",
 )
 NO_POSITION = encoded_error(
-    ErrorCode.LIMIT_EXCEEDED, "too many commands in one entry to open a session; try again"
+    ErrorCode.LIMIT_EXCEEDED,
+    "the session was not opened because its log entry contains too many commands; try again",
 )
 
 

@@ -87,7 +87,10 @@ class Phases:
         if self._group not in groups or len(groups) != len(prepare.participants):
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                f"group {self._group} must be named as participant, and each group once",
+                f"the transaction's participants must include group {self._group} and must not "
+                "list a group twice",
+                legacy_message=f"group {self._group} must be named as participant, and each "
+                "group once",
             )
         identity, participants = prepare.transaction, prepare.participants
         self._put(Phase(transaction=identity, participants=participants, since=stamp))

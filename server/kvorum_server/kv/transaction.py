@@ -135,14 +135,31 @@ class Transactions:
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
-            raise Rejection(ErrorCode.INVALID_REQUEST, "the primary decides and does not prepare")
+            raise Rejection(
+                ErrorCode.INVALID_REQUEST,
+                "the transaction's primary group cannot be prepared in a two-phase commit; send "
+                "it the commit decision instead",
+                legacy_message="the primary decides and does not prepare",
+            )
         if self._decisions.outcome(identity) != PENDING:
-            raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
+            raise Rejection(
+                ErrorCode.TRANSACTION_ABORTED,
+                "the transaction has already been aborted",
+                legacy_message="the transaction was aborted before",
+            )
         if identity.number in self._prepared:
-            raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction is prepared here already")
+            raise Rejection(
+                ErrorCode.INVALID_REQUEST,
+                "the transaction is already prepared in this group",
+                legacy_message="the transaction is prepared here already",
+            )
         if self.level >= 2 and identity.primary == self._group and self.stamp > identity.not_after:
             # Three-phase commit: an outcome query may already have reported an abort.
-            raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over")
+            raise Rejection(
+                ErrorCode.TRANSACTION_ABORTED,
+                "the transaction was aborted because its commit deadline has passed",
+                legacy_message="the time of the transaction was over",
+            )
         self._check_capacity()
         kept = Prepare(transaction=identity)
         kept.part.everything = prepare.part.everything
@@ -210,10 +227,16 @@ class Transactions:
         else:
             outcome = self._decisions.outcome(identity)
             if outcome == ABORTED:
-                raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was dropped")
+                raise Rejection(
+                    ErrorCode.TRANSACTION_ABORTED,
+                    "the transaction was aborted before its pre-commit reached this group",
+                    legacy_message="the transaction was dropped",
+                )
             if outcome == PENDING:
                 raise Rejection(
-                    ErrorCode.INVALID_REQUEST, "nothing is known of the transaction here"
+                    ErrorCode.INVALID_REQUEST,
+                    "cannot pre-commit the transaction: it is not prepared in this group",
+                    legacy_message="nothing is known of the transaction here",
                 )
         result.done.SetInParent()
 
@@ -257,7 +280,11 @@ class Transactions:
         outcome = self._decisions.outcome(identity)
         if outcome in (COMMITTED, ABORTED):
             if decide.commit and outcome == ABORTED:
-                raise Rejection(ErrorCode.TRANSACTION_ABORTED, "the transaction was aborted before")
+                raise Rejection(
+                    ErrorCode.TRANSACTION_ABORTED,
+                    "the transaction has already been aborted",
+                    legacy_message="the transaction was aborted before",
+                )
         elif identity.number in self._phases:
             if self._phases.has_pre_committed(identity.number) == decide.commit:
                 outcome = self._conclude(identity, committed=decide.commit)
@@ -268,12 +295,18 @@ class Transactions:
                 # outcome, this is the one that no client library retries.
                 raise Rejection(
                     ErrorCode.STALE_SEQUENCE,
-                    "the decision comes so late that an earlier copy of it may be forgotten",
+                    "the transaction's outcome is unknown: this decision arrived after "
+                    "transaction_outcome_retention_ms, so the record of an earlier one may be "
+                    "deleted",
+                    legacy_message="the decision comes so late that an earlier copy of it may be "
+                    "forgotten",
                 )
             outcome = ABORTED
             if decide.commit:
                 raise Rejection(
-                    ErrorCode.TRANSACTION_ABORTED, "the time of the transaction was over"
+                    ErrorCode.TRANSACTION_ABORTED,
+                    "the transaction was aborted because its commit deadline has passed",
+                    legacy_message="the time of the transaction was over",
                 )
         else:
             outcome = self._decide(decide, budget)
@@ -293,7 +326,10 @@ class Transactions:
             if self._deadline_is_too_far(identity):
                 longest = self._config.transaction_ms_max
                 raise Rejection(
-                    ErrorCode.LIMIT_EXCEEDED, f"a transaction has transaction_ms_max ({longest}) ms"
+                    ErrorCode.LIMIT_EXCEEDED,
+                    "the transaction's commit deadline is more than transaction_ms_max "
+                    f"({longest} ms) away; use a shorter timeout",
+                    legacy_message=f"a transaction has transaction_ms_max ({longest}) ms",
                 )
             if participants:
                 self._check_capacity()
@@ -358,14 +394,20 @@ class Transactions:
         if identity.primary != self._group:
             raise Rejection(
                 ErrorCode.WRONG_GROUP,
-                f"group {identity.primary} decides this transaction, not group {self._group}",
+                f"the request was sent to group {self._group}, but the transaction's primary is "
+                f"group {identity.primary}; send it there",
+                legacy_message=f"group {identity.primary} decides this transaction, not group "
+                f"{self._group}",
             )
 
     def _check_capacity(self) -> None:
         limit = self._config.transactions_max
         if len(self._prepared) + len(self._decisions.unsettled) >= limit:
             raise Rejection(
-                ErrorCode.LIMIT_EXCEEDED, f"the group has transactions_max ({limit}) transactions"
+                ErrorCode.LIMIT_EXCEEDED,
+                f"the group has reached its limit of {limit} unfinished transactions "
+                "(transactions_max); try again later",
+                legacy_message=f"the group has transactions_max ({limit}) transactions",
             )
 
     # --- Leader maintenance ---

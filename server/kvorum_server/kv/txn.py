@@ -157,7 +157,11 @@ class TxnExecution:
         empty = True
         for _, version in self._versions.scan(compare.key, compare.range_end):
             if self._budget.keys_left == 0:
-                raise Rejection(ErrorCode.RANGE_TOO_LARGE, "the transaction compares too many keys")
+                raise Rejection(
+                    ErrorCode.RANGE_TOO_LARGE,
+                    "the ranges in the txn's conditions contain too many keys; use smaller ranges",
+                    legacy_message="the transaction compares too many keys",
+                )
             self._budget.keys_left -= 1
             empty = False
             if not _compare(compare, version):

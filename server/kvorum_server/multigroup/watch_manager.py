@@ -158,11 +158,16 @@ class WatchManager:
             is_administrator=permissions is not None and permissions.is_administrator,
         )
         if exceeded == "user":
-            reason = f"this user has user_watches_max ({own_max}) watches on this node; close some"
+            reason = (
+                f"this user has reached the limit of {own_max} watches on this node "
+                "(user_watches_max); close some"
+            )
             return _error(LIMIT_EXCEEDED, reason)
         if exceeded == "total":
             error = _error(
-                BUSY, f"this node has watches_max ({node_max}) watches; try another node"
+                BUSY,
+                f"this node has reached its limit of {node_max} watches (watches_max); try "
+                "another node",
             )
             error.retry_after_ms = BUSY_RETRY_MS
             return error

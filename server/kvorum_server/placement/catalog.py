@@ -165,7 +165,7 @@ class CatalogMachine:
         if arm in _NAMED:
             command = getattr(submission, arm)
             if not command.name or not command.address:
-                return _invalid("a member needs a name and an address")
+                return _invalid("the command must specify the member's name and address")
         if arm in ("set_member", "join_member") and not getattr(submission, arm).identity:
             return _invalid("the command lacks the member's node identity, which must not be 0")
         if arm == "remove_member":
@@ -250,7 +250,7 @@ class CatalogMachine:
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
-                message="the catalog has no sessions; nothing was applied",
+                message="the catalog (group 0) does not support sessions; nothing was applied",
             )
         arm = submission.WhichOneof("command")
         if arm == "hash_state":
@@ -261,7 +261,7 @@ class CatalogMachine:
         if arm not in CATALOG_COMMANDS:
             return Error(
                 code=ErrorCode.MALFORMED,
-                message="the submission has no command that the catalog knows",
+                message="the request contains no command that the catalog (group 0) supports",
             )
         if arm in _USER_COMMANDS:
             return self._change_users(submission, index)
@@ -275,7 +275,10 @@ class CatalogMachine:
 
     def _change_users(self, submission: Submission, index: int) -> Error | None:
         if self._level < USERS_FIRST_LEVEL:
-            return _invalid(f"users need feature level {USERS_FIRST_LEVEL}")
+            return _invalid(
+                f"users need feature level {USERS_FIRST_LEVEL}; raise the level with 'kvorum "
+                "cluster level'"
+            )
         before = copy(self.accounts)
         try:
             self.accounts.change(submission, index, level=self._level)
@@ -357,12 +360,16 @@ class CatalogMachine:
         """Update a member's name, address, zone, weight and supported level as it reports them."""
         member = self.roster.members.get(described.identity)
         if member is None:
-            raise CatalogRejection(f"{described.identity:016x} is no member of this cluster")
+            raise CatalogRejection(
+                f"node {described.identity:016x} is not a member of this cluster"
+            )
         if described.supported_level < self._level:
             raise CatalogRejection(self._too_old(described.name))
         other = self.roster.named(described.name)
         if other is not None and other.identity != described.identity:
-            raise CatalogRejection(f"another member has the name {described.name}")
+            raise CatalogRejection(
+                f"another member already has the name {described.name}; choose another name"
+            )
         member.name = described.name
         member.address = described.address
         member.supported_level = described.supported_level

@@ -140,26 +140,30 @@ class Roster:
         voters += sum(not one.learner for one in expected)
         if voters >= VOTERS_MAX:
             raise CatalogRejection(
-                f"a group has at most {VOTERS_MAX} voters, and there are {voters}; "
-                "add it as a learner"
+                f"a group can have at most {VOTERS_MAX} voters and already has {voters}; add the "
+                "node as a learner"
             )
 
     def _check_address(self, address: str, name: str) -> None:
         for member in self._staying():
             if member.address == address and member.name != name:
                 raise CatalogRejection(
-                    f"{address} is the address of {member.name}; give it one of its own"
+                    f"{address} is already the address of {member.name}; choose another address"
                 )
         for expected in self.expected.values():
             if expected.address == address and expected.name != name:
-                raise CatalogRejection(f"{address} is where {expected.name} is expected")
+                raise CatalogRejection(
+                    f"{address} is reserved for {expected.name}, which was added but has not "
+                    "joined yet; choose another address"
+                )
 
     def replace(self, command: ReplaceMember) -> None:
         """Allow a new node to join and take over the replicas of an existing member."""
         old = self._known(command.name)
         if old.leaving_since:
             raise CatalogRejection(
-                f"{command.name} is leaving already; add {command.new_name} instead"
+                f"{command.name} is already being removed and cannot be replaced; add "
+                f"{command.new_name} as a new member instead"
             )
         other = self.named(command.new_name)
         if other is not None and other.identity != old.identity and not other.leaving_since:
@@ -178,10 +182,15 @@ class Roster:
         if command.identity in self.members:
             return
         if command.identity in self.removed:
-            raise CatalogRejection(f"{command.name} was removed; its identity never comes back")
+            raise CatalogRejection(
+                f"{command.name} was removed and cannot rejoin with its old data; give it an "
+                "empty data directory and run 'kvorum member add'"
+            )
         expected = self.expected.get(command.name)
         if expected is None:
-            raise CatalogRejection(f"no node named {command.name} is expected")
+            raise CatalogRejection(
+                f"no node named {command.name} is expected to join; run 'kvorum member add' first"
+            )
         old = self.members.get(expected.replaces)
         if old is not None and old.leaving_since:
             old = None
@@ -278,13 +287,14 @@ class Roster:
         """Start or stop draining a member of its partitions. It remains a member."""
         member = self._known(command.name)
         if member.leaving_since:
-            raise CatalogRejection(f"{command.name} is leaving already")
+            raise CatalogRejection(f"{command.name} is already being removed from the cluster")
         if command.undo or member.draining:
             member.draining = not command.undo
             return
         if not self.is_spread:
             raise CatalogRejection(
-                "every member holds the only partition; remove it, or transfer its lead"
+                f"cannot drain {command.name}: the cluster has only one partition, which every "
+                "member holds; remove the member, or transfer its leadership"
             )
         self._check_capacity_without(member)
         member.draining = True
@@ -302,7 +312,7 @@ class Roster:
         )
         if others < needed:
             raise CatalogRejection(
-                f"partitions have {needed} replicas, and there would be {others} nodes for them "
+                f"partitions have {needed} replicas, but only {others} nodes could hold them "
                 f"without {member.name}; add another member first, or replace it"
             )
 
@@ -327,12 +337,17 @@ class Roster:
         if placement is None or command.group == CATALOG_GROUP:
             raise CatalogRejection(f"there is no partition {command.group}")
         if placement.version != command.version:
-            raise CatalogRejection(f"the placement of group {command.group} has changed meanwhile")
+            raise CatalogRejection(
+                f"the replica placement of group {command.group} has changed since this move was "
+                "planned"
+            )
         seated = {seat.identity for seat in command.seats}
         if len(seated) < len(command.seats) or not seated <= set(self.members):
-            raise CatalogRejection("every seat is another member's")
+            raise CatalogRejection(
+                "each replica of a partition must be placed on a different member of the cluster"
+            )
         if not any(seat.voter for seat in command.seats):
-            raise CatalogRejection("somebody has to vote")
+            raise CatalogRejection("the placement of a partition must include at least one voter")
         del placement.seats[:]
         placement.seats.extend(command.seats)
         placement.version = version

@@ -246,7 +246,7 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
         raise DirectoryInUse(str(directory)) from None
     except OSError as error:
         raise DirectoryUnusable(
-            str(directory), f"its file system cannot lock a file ({error.strerror})"
+            str(directory), f"its file system does not support file locks ({error.strerror})"
         ) from error
 
 

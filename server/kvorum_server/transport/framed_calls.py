@@ -119,7 +119,9 @@ class FrameServer:
         """Run the handler, and cancel it if the connection is lost."""
         handler = self.handlers.get(method)
         if handler is None:
-            await call.abort(Status.UNIMPLEMENTED, f"no method {method!r}")
+            await call.abort(
+                Status.UNIMPLEMENTED, f"this node does not implement the method {method!r}"
+            )
         handling = asyncio.ensure_future(handler(call))
         try:
             await asyncio.wait((handling, stream.lost), return_when=asyncio.FIRST_COMPLETED)

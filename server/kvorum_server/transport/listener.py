@@ -273,7 +273,9 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
                 listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 sockets.append(listening)
         if not sockets:
-            raise OSError(errno.EADDRNOTAVAIL, "the host has no local address")
+            raise OSError(
+                errno.EADDRNOTAVAIL, "the host name does not resolve to an address of this machine"
+            )
     except OSError:
         for listening in sockets:
             listening.close()

@@ -53,15 +53,27 @@ class TlsPolicy:
         if not self.speaks_tls:
             return ""
         if not caller.is_encrypted:
-            return "" if self.takes_plain else "this node speaks TLS only: give the CA of its nodes"
+            return (
+                ""
+                if self.takes_plain
+                else (
+                    "this node accepts only TLS connections: connect with the cluster's CA "
+                    "certificate"
+                )
+            )
         if method.startswith(PROBES):
             return ""
         if self.is_revoked(caller.names.serial):
             return f"the certificate {caller.names.serial} is revoked: use a new one"
         if method.startswith(PEER_SERVICE) and not caller.names.node:
-            return "only nodes open this stream, and the certificate is not that of a node"
+            return (
+                "only cluster nodes may open this stream, and the certificate is not a node "
+                "certificate"
+            )
         if self.wants_certificate and not caller.names.serial:
-            return "this node wants a certificate: give one of its CA, with its key"
+            return (
+                "this node requires a client certificate: give one signed by its CA, with its key"
+            )
         return ""
 
     def served(self, caller: RemoteCaller) -> None:

@@ -79,7 +79,11 @@ def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
     ("wanted", "message"),
     [
         (Wanted(nodes=3), "--nodes 5, not 3: omit --nodes"),
-        (Wanted(nodes=7), "has 5 nodes: start it without --nodes, then 'kvorum grow 7' adds some"),
+        (
+            Wanted(nodes=7),
+            "has 5 nodes and --nodes cannot add more: start it without --nodes, then run "
+            "'kvorum grow 7'",
+        ),
         (Wanted(base_port=7500), "--base-port 7400, not 7500"),
         (Wanted(partitions=4), "--partitions 1, not 4"),
         (Wanted(replicas=5), "--replicas 3, not 5"),

@@ -124,19 +124,20 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
          "incr, txn; did you mean 'put'?"),
         ("when\n valeu a = 1", 2, "'valeu' is not a condition; use value, version, "
          "create_revision, mod_revision, exists or absent; did you mean 'value'?"),
-        ("when\n value a == 1", 2, "after the key there must be = != < >; write 'value KEY = ...'"),
+        ("when\n value a == 1", 2, "the key must be followed by one of = != < >; "
+            "write 'value KEY = ...'"),
         ("when\n version a = x", 2, "the number is 'x'; it must be an integer"),
         ("when\n value a", 2, "the relation is missing at the end of the line"),
         ("then\n put a", 2, "the value is missing at the end of the line"),
         ("then\n put a b c", 2, "'c' is not expected here; quote a key or value with spaces"),
         ("then\n delete prefix", 2, "the prefix is missing at the end of the line"),
-        ("then\n scan a", 2, "after scan there must be 'prefix ...' or 'from ... to ...'"),
+        ("then\n scan a", 2, "scan must be followed by 'prefix ...' or 'from ... to ...'"),
         ("then\n scan prefix a limit -1", 2, "the limit is -1; it must be from 1 to 4294967295"),
         ("then\n incr a by one", 2, "the number is 'one'; it must be an integer"),
-        ('then\n put a "b', 2, "unbalanced quotes at '\"b'; they go around a whole word, and "
-         '\\" is a quote in it'),
-        ('then\n put a b"c"', 2, "unbalanced quotes at 'b\"c\"'; they go around a whole word, "
-         'and \\" is a quote in it'),
+        ('then\n put a "b', 2, "unbalanced quotes at '\"b'; put quotes around the whole word, "
+         'and write \\" for a quote inside it'),
+        ('then\n put a b"c"', 2, "unbalanced quotes at 'b\"c\"'; put quotes around the whole "
+         'word, and write \\" for a quote inside it'),
         ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),
         ("then\nthen", 2, "'then' appears twice in this txn"),
         ("then\n get a\nwhen", 3, "'when' must come before 'then' and 'else'"),

@@ -57,21 +57,24 @@ async def test_session_sends_hello_and_replies() -> None:
 @pytest.mark.parametrize(
     ("request_frame", "reason"),
     [
-        (b"\xff\xff", "not a client frame"),
+        (b"\xff\xff", "not a valid ClientFrame"),
         (frame(put(b"a"), hello=False), "must carry a hello"),
         (frame(wire_version=9), "client wire version 9; this node speaks 1"),
         (frame(cluster_id=b"x"), "wants cluster 78, this node belongs to 6363"),
         (frame(namespace="n"), "does not support namespaces"),
         (frame(credential=b"c"), "or credentials"),
-        (frame() + ClientFrame(proposals=[Proposal(group=1)]).SerializeToString(), "without ids"),
+        (
+            frame() + ClientFrame(proposals=[Proposal(group=1)]).SerializeToString(),
+            "no request ids",
+        ),
         (
             frame()
             + ClientFrame(
                 inquiries=[Inquiry(group=1, ids=[1, 2], queries=[get(b"k")])]
             ).SerializeToString(),
-            "1 queries came with 2 ids",
+            "1 queries but 2 request ids",
         ),
-        (b"\0" * (CLIENT_MESSAGE_BYTES_MAX + 1), "a frame of 8388609 bytes"),
+        (b"\0" * (CLIENT_MESSAGE_BYTES_MAX + 1), "the frame has 8388609 bytes"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

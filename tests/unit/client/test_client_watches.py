@@ -349,7 +349,7 @@ def test_node_that_skips_events_is_detected() -> None:
     setup.open("n2:1")
     setup.flush()
     setup.send_events("n2:1")
-    with pytest.raises(ProtocolViolation, match="revision 6 to a watch at 5"):
+    with pytest.raises(ProtocolViolation, match="6 out of order; the watch is at revision 5"):
         setup.arrive("n2:1")
     assert len(setup.read(reader)) == 2
 

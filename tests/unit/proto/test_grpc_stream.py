@@ -55,7 +55,7 @@ async def test_server_shutdown_breaks_stream_without_status() -> None:
 
 
 async def test_dial_without_listener_raises_stream_broken() -> None:
-    with pytest.raises(StreamBroken, match="no connection by gRPC"):
+    with pytest.raises(StreamBroken, match="cannot establish a gRPC connection"):
         await dial(UNREACHABLE, ECHO)
 
 

@@ -167,7 +167,7 @@ def test_unknown_method_returns_unimplemented() -> None:
     async def run() -> None:
         async with listening({}) as address:
             stream = await dial(address, "KV/Sing")
-            with pytest.raises(StreamBroken, match="no method 'KV/Sing'") as refused:
+            with pytest.raises(StreamBroken, match="not implement the method 'KV/Sing'") as refused:
                 await stream.read()
             assert refused.value.status == "UNIMPLEMENTED"
             await stream.close()

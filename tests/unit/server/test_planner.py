@@ -51,7 +51,7 @@ def test_drain_with_too_few_remaining_nodes_moves_nothing() -> None:
     cluster = PlannedCluster()
     cluster.away = cluster.lost = {44}
     with pytest.raises(
-        CatalogRejection, match="3 replicas, and there would be 2 nodes for them without n3"
+        CatalogRejection, match="3 replicas, but only 2 nodes could hold them without n3"
     ):
         PlannedCluster(3).drain("n3")
     cluster.drain("n3")
@@ -127,12 +127,12 @@ def test_stale_or_invalid_placement_is_rejected() -> None:
     cluster.join(55)
     change = cluster.plan()[0]
     cluster.roster.place(change, cluster.next())
-    with pytest.raises(CatalogRejection, match="has changed meanwhile"):
+    with pytest.raises(CatalogRejection, match="has changed since this move was planned"):
         cluster.roster.place(change, cluster.next())
     wrong = {
         "there is no partition 0": PlaceGroup(),
-        "somebody has to vote": PlaceGroup(group=1),
-        "every seat is another member's": PlaceGroup(group=1, seats=[{"identity": 99}]),
+        "at least one voter": PlaceGroup(group=1),
+        "on a different member": PlaceGroup(group=1, seats=[{"identity": 99}]),
     }
     for reason, command in wrong.items():
         if command.group:

@@ -100,18 +100,18 @@ def test_repeated_command_is_idempotent(cluster: Cluster) -> None:
     cluster.do(add_user=AddUser(name="bob", roles=["reader"]))
     cluster.do(add_role=AddRole(name="reader"))
     assert cluster.accounts.roles["reader"].grants
-    cluster.assert_rejected("there is a user 'bob' already", add_user=AddUser(name="bob"))
+    cluster.assert_rejected("user 'bob' already exists", add_user=AddUser(name="bob"))
 
 
 @pytest.mark.parametrize("name", ["", " ann", "a:b", "a\nb", "x" * 65])
 def test_invalid_names_are_rejected(cluster: Cluster, name: str) -> None:
-    cluster.assert_rejected("no name of a user", add_user=AddUser(name=name))
-    cluster.assert_rejected("no name of a role", add_role=AddRole(name=name))
+    cluster.assert_rejected("not a valid user name", add_user=AddUser(name=name))
+    cluster.assert_rejected("not a valid role name", add_role=AddRole(name=name))
 
 
 def test_last_user_administrator_cannot_be_removed(cluster: Cluster) -> None:
     cluster.do(set_auth=SetAuth(enabled=True))
-    reason = "nobody would be left"
+    reason = "would leave no user who can manage users"
     cluster.assert_rejected(reason, remove_user=RemoveUser(name="ann"))
     cluster.assert_rejected(reason, remove_role=RemoveRole(name="admin"))
     cluster.assert_rejected(reason, change_role=ChangeRole(name="admin", users_removed=["ann"]))
@@ -125,7 +125,7 @@ def test_last_user_administrator_cannot_be_removed(cluster: Cluster) -> None:
 def test_enabling_auth_requires_user_administrator() -> None:
     cluster = Cluster()
     cluster.do(add_user=AddUser(name="ann"))
-    cluster.assert_rejected("nobody could change users", set_auth=SetAuth(enabled=True))
+    cluster.assert_rejected("no user could manage users", set_auth=SetAuth(enabled=True))
 
 
 def test_grants_on_one_range_merge_and_can_be_revoked(cluster: Cluster) -> None:
@@ -143,9 +143,9 @@ def test_grants_on_one_range_merge_and_can_be_revoked(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     ("grant", "reason"),
     [
-        (Grant(key=b"a"), "to read, to write, or both"),
-        (Grant(read=True), "names a key or a range"),
-        (Grant(key=b"b", range_end=b"a", read=True), "ends before it begins"),
+        (Grant(key=b"a"), "must allow read, write or both"),
+        (Grant(read=True), "must specify a key or a range"),
+        (Grant(key=b"b", range_end=b"a", read=True), "must be greater than its key"),
     ],
 )
 def test_empty_grant_is_rejected(cluster: Cluster, grant: Grant, reason: str) -> None:
@@ -154,7 +154,7 @@ def test_empty_grant_is_rejected(cluster: Cluster, grant: Grant, reason: str) ->
 
 def test_unknown_capability_is_rejected(cluster: Cluster) -> None:
     granted = ChangeRole(name="reader", capabilities_granted=["root"])
-    cluster.assert_rejected("'root' is no capability; there are members", change_role=granted)
+    cluster.assert_rejected("'root' is not a capability; use one of members", change_role=granted)
 
 
 def test_removed_role_is_removed_from_users(cluster: Cluster) -> None:
@@ -168,7 +168,7 @@ def test_invalid_scrypt_cost_is_rejected(cluster: Cluster, cost: int) -> None:
     password.CopyFrom(PASSWORD)
     password.cost = cost
     changed = SetPassword(name="ann", password=password)
-    cluster.assert_rejected("the cost of a password", set_password=changed)
+    cluster.assert_rejected("the scrypt cost of a password", set_password=changed)
 
 
 def test_password_is_normalized_and_salted() -> None:

@@ -58,7 +58,7 @@ def test_sessions_by_default_one_user_may_take_all() -> None:
     node = node_with(sessions_max=3)
     results = [open_session(node, BOB) for _ in range(4)]
     assert [result.HasField("session_open") for result in results] == [True] * 3 + [False]
-    assert "has sessions_max" in results[-1].error.message
+    assert "its session limit (sessions_max)" in results[-1].error.message
 
 
 def test_sessions_at_the_user_limit_are_rejected_for_that_user_only() -> None:
@@ -113,7 +113,7 @@ def test_session_of_a_user_without_write_permission_is_not_stored() -> None:
 def test_leases_at_the_user_limit_are_rejected_for_that_user_only(command: wire.Submission) -> None:
     node = node_with(user_leases_max=1)
     lease = node.answer(grant(), BOB).lease_grant.lease
-    assert "user_leases_max (1)" in node.do(command, BOB).message
+    assert "1 leases in the group (user_leases_max)" in node.do(command, BOB).message
     assert not node.do(grant(), DAN).code
     assert not node.do(grant(), ANN).code
     assert not node.do(grant(), ANN).code, "administrators have no limit of their own"

@@ -200,7 +200,7 @@ async def test_unreadable_rows_stop_node() -> None:
 
 
 async def test_malformed_request_is_rejected() -> None:
-    with pytest.raises(Aborted, match="not a BackupRequest") as aborted:
+    with pytest.raises(Aborted, match="not a valid BackupRequest") as aborted:
         await Node().backups.serve(b"\xff", checked(Context()))
     assert aborted.value.code is Status.INVALID_ARGUMENT
 

@@ -79,7 +79,7 @@ async def test_failed_logins_throttle_only_their_source() -> None:
 
 async def test_remote_password_login_requires_tls() -> None:
     node = Node()
-    assert "connect by TLS" in str(
+    assert "connect with TLS" in str(
         await node.refusal("bob", "correct horse", RemoteCaller("10.0.0.7:1"))
     )
     assert await node.logins.check("bob", "correct horse", RemoteCaller("127.0.0.1:1"))

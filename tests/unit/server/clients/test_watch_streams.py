@@ -76,10 +76,10 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
 @pytest.mark.parametrize(
     ("frame", "reason"),
     [
-        (b"\xff\xff", "not a watch frame"),
+        (b"\xff\xff", "not a valid WatchFrame"),
         (request_frame(hello=False), "must carry a hello"),
-        (request_frame(WatchCreate(key=b"k")), "watch 0 after 0: ids must increase, from 1"),
-        (request_frame(*[WatchCreate(watch=3, key=b"k")] * 2), "watch 3 after 3"),
+        (request_frame(WatchCreate(key=b"k")), "id 0 is not greater than 0: ids must increase"),
+        (request_frame(*[WatchCreate(watch=3, key=b"k")] * 2), "id 3 is not greater than 3"),
     ],
 )
 async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str) -> None:

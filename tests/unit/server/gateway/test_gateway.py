@@ -77,7 +77,7 @@ async def test_every_method_has_a_handler(tmp_path: Path) -> None:
         assert set(caller.node.gateway.methods) == {f"/kvorum.v1.Store/{m.name}" for m in methods}
         for method in methods:
             _, message = await caller.error(b"\xff", method.name)
-            assert message.startswith(f"not a {method.input_type.name}")
+            assert message.startswith(f"the request is not a valid {method.input_type.name}")
 
 
 def test_the_manual_has_every_status_and_code() -> None:
@@ -115,7 +115,7 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
 @pytest.mark.parametrize(
     ("request_", "method", "reason"),
     [
-        (b"\xff", "Put", "not a PutRequest"),
+        (b"\xff", "Put", "not a valid PutRequest"),
         (UNKNOWN_FIELD, "Get", "fields that this node does not know"),
         (api.PutRequest(key=b"\0lock"), "", "such keys are reserved"),
         (api.ScanRequest(prefix=b"a", start=b"b"), "", "either prefix or start"),
@@ -193,7 +193,7 @@ def test_one_connection_cannot_take_all_watches() -> None:
     with contextlib.ExitStack() as held:
         for _ in range(5):
             held.enter_context(watches.hold("greedy", None))
-        with pytest.raises(Busy, match="share of the node's watches_max"):
+        with pytest.raises(Busy, match=r"fair share of the node's limit .*watches_max"):
             held.enter_context(watches.hold("greedy", None))
         held.enter_context(watches.hold("other", None))
 

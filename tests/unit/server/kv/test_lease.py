@@ -166,5 +166,5 @@ def test_rejections_have_specific_error_codes() -> None:
         assert rejection.value.error.code == code
     leases.check_key(1, 1)
     leases.end(1)
-    with pytest.raises(Rejection, match="lease 1 is ending"):
+    with pytest.raises(Rejection, match="lease 1 has expired or was revoked"):
         leases.check_key(1, 1)

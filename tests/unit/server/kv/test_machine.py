@@ -437,6 +437,26 @@ def test_meta_row_of_wrong_size_is_corruption() -> None:
         KvMachine(space=SPACE, overlay=Overlay(engine), config=Config(), group=1)
 
 
+@pytest.mark.parametrize(
+    ("level", "beginning", "end"),
+    [
+        (4, "there is no value or lease to keep", "to keep"),
+        (5, "the key does not exist", "without these options"),
+    ],
+)
+def test_stored_error_below_level_5_has_text_of_older_releases(
+    level: int, beginning: str, end: str
+) -> None:
+    harness = Harness()
+    harness.level = level
+    put = Put(key=b"absent", ignore_value=True)
+    command = Submission(session=harness.open_session(), sequence=1, put=put)
+    message = harness.do(command).error.message
+    assert message.startswith(beginning)
+    assert message.endswith(end)
+    assert any(message.encode() in row for _, row in harness.rows())
+
+
 def test_a_refusal_carries_its_result() -> None:
     rejection = Rejection(ErrorCode.COMPACTED, "gone", oldest_revision=7)
     assert rejection.result().error.oldest_revision == 7

@@ -124,7 +124,7 @@ def test_removed_identity_cannot_rejoin() -> None:
     for group in (1, 0):
         scenario.follow(group)
     scenario.add("n3")
-    with pytest.raises(CatalogRejection, match="its identity never comes back"):
+    with pytest.raises(CatalogRejection, match="cannot rejoin with its old data"):
         scenario.join("n3", 33)
     scenario.join("n3", 44)
     assert scenario.roster.named("n3").identity == 44  # type: ignore[union-attr]
@@ -169,8 +169,8 @@ def test_invalid_changes_are_rejected_with_reason() -> None:
     scenario.add("n4")
     rejections: dict[str, Callable[[], None]] = {
         "n1 is a member already, at n1:7400": lambda: scenario.add("n1"),
-        "n1:7400 is the address of n1": lambda: scenario.add("n5", address="n1:7400"),
-        "n4:7400 is where n4 is expected": lambda: scenario.add("n5", address="n4:7400"),
+        "n1:7400 is already the address of n1": lambda: scenario.add("n5", address="n1:7400"),
+        "n4:7400 is reserved for n4": lambda: scenario.add("n5", address="n4:7400"),
         "no member is named 'n9'; the members are n1, n2, n3": lambda: scenario.remove("n9"),
         "no node named n9 is expected": lambda: scenario.join("n9", 99),
         "n4 has not joined yet": lambda: scenario.roster.promote("n4", scenario.next()),
@@ -193,7 +193,7 @@ def test_voters_are_limited() -> None:
     for number in range(4, VOTERS_MAX + 1):
         scenario.add(f"n{number}")
     with pytest.raises(
-        CatalogRejection, match="at most 7 voters, and there are 7; add it as a learner"
+        CatalogRejection, match="at most 7 voters and already has 7; add the node as a learner"
     ):
         scenario.add("n8")
     scenario.add("n8", learner=True)

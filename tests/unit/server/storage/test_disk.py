@@ -60,7 +60,9 @@ def test_file_system_without_locks_is_rejected(
     FileDisk(tmp_path).close()
     monkeypatch.setattr(fcntl, "flock", flock)
     for opened in (FileDisk, ReadOnlyDisk):
-        with pytest.raises(DirectoryUnusable, match=r"cannot lock a file \(No locks available\);"):
+        with pytest.raises(
+            DirectoryUnusable, match=r"not support file locks \(No locks available\);"
+        ):
             opened(tmp_path)
 
 

@@ -98,7 +98,7 @@ def test_corruption_found_at_runtime_is_quarantined_at_next_start(tmp_path: Path
     engine = directory.open()
     assert directory.moved == [tmp_path / "quarantine-state-1"]
     note = (tmp_path / "quarantine-state-1/damage.txt").read_text()
-    assert "it was found damaged: cannot read the state in /data/state: Corruption" in note
+    assert "an earlier run: cannot read the state in /data/state: Corruption" in note
     assert list(tmp_path.glob("quarantine-state-1/*.sst")), "the old files are kept"
     engine.close()
     record_corruption(directory.config, CORRUPTION)

@@ -94,15 +94,15 @@ async def test_access_depends_on_certificate_and_tls_options(
         assert await asked(transport, address, tls=ann) == ""
         assert await asked(transport, address, tls=Tls(authority.node("n2"))) == ""
         refusal = await asked(transport, address, tls=nobody)
-        assert refusal.startswith("UNAUTHENTICATED: this node wants a certificate")
-        assert "speaks TLS only" in await asked(transport, address)
+        assert refusal.startswith("UNAUTHENTICATED: this node requires a client certificate")
+        assert "accepts only TLS" in await asked(transport, address)
         reason = await asked(transport, address, "Peer/Exchange", tls=ann)
-        assert "only nodes open this stream" in reason
+        assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_client_certificates="optional") as node:
         address = node.config.listen
         assert await asked(transport, address, tls=nobody) == ""
         reason = await asked(transport, address, "Peer/Exchange", tls=nobody)
-        assert "only nodes open this stream" in reason
+        assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_plain="accepted") as node:
         assert await asked(transport, node.config.listen) == ""
         assert await asked(transport, node.config.listen, tls=ann) == ""
@@ -127,11 +127,13 @@ async def test_http_pages_require_tls_and_certificate(authority: Authority) -> N
         address = node.config.listen
         status, text = await ask(address, "/livez", None)
         assert status == 400
-        assert text == "this node speaks TLS only: give the CA of its nodes\n"
+        assert text == (
+            "this node accepts only TLS connections: connect with the cluster's CA certificate\n"
+        )
         assert await ask(address, "/livez", nobody.client()) == (200, "ok\n")
         status, text = await ask(address, "/metrics", nobody.client())
         assert status == 401
-        assert "wants a certificate" in text
+        assert "requires a client certificate" in text
         bearer, cookie = "Authorization: Bearer abc", f"Cookie: {TOKEN_COOKIE}=def"
         assert await ask(address, "/caller", ann.client(), bearer) == (200, "ann abc True")
         assert await ask(address, "/caller", ann.client(), cookie) == (200, "ann def True")
