@@ -48,7 +48,7 @@ def test_compose_nodes_are_configured_as_one_cluster() -> None:
             ","
         )
         assert nodes[name]["read_only"]
-        assert nodes[name]["tmpfs"] == "/tmp", "a node creates its private socket there"
+        assert nodes[name]["tmpfs"] == "/tmp", "kvorum-server verify needs it"
         assert nodes[name]["volumes"] == [f"{name}:{config.data.parent}", "tls:/tls:ro"]
         assert (config.tls_ca, config.tls_certificate) == ("/tls/ca.pem", f"/tls/{name}.pem")
     scraped = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())["scrape_configs"]

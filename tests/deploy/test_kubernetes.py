@@ -58,9 +58,7 @@ def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, s
     assert container["image"] == "kvorum:0.3"
     assert container["securityContext"]["readOnlyRootFilesystem"]
     mounted = {mount["mountPath"] for mount in container["volumeMounts"]}
-    assert mounted == {"/var/lib/kvorum", "/tls", "/tmp"}, (
-        "a node creates its private socket in /tmp"
-    )
+    assert mounted == {"/var/lib/kvorum", "/tls", "/tmp"}, "kvorum-server verify needs /tmp"
     environment = environment_of(container, "kvorum-0")
     service, _, name = environment["KVORUM_DISCOVERY_SRV"].partition("._tcp.")
     assert (service, name) == (f"_{headless['ports'][0]['name']}", nodes["serviceName"])

@@ -9,6 +9,7 @@ import pytest
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 PACKAGES = {
+    "curl": "curl",
     "kubectl": "kubernetes-client",
     "prometheus": "prometheus",
     "promtool": "prometheus",

@@ -129,6 +129,8 @@ async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> Non
             await page.get_by_label("Password").fill(password)
             await page.keyboard.press("Enter")
 
+        protocol = 'performance.getEntriesByType("navigation")[0].nextHopProtocol'
+        assert await page.evaluate(protocol) == "h2"
         await expect(page.locator("#login")).to_be_visible()
         await expect(page.locator("main")).to_be_hidden()
         await log_in("a guess")

@@ -23,6 +23,7 @@ from tests.kit.cluster import (
     run_program,
 )
 from tests.kit.fork_server import KVORUM
+from tests.kit.guarded import PASSWORD, guarded_cluster
 from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(300)
@@ -43,6 +44,22 @@ for number in range(10**9):
     print(number, flush=True)
 """
 """An endless workload for the old SDK that exits on any error."""
+
+
+OLD_GRPC_CLIENT = """
+import io, kvorum
+endpoints = sys.argv[1]
+kv = Client(endpoints, transport="grpc", timeout=30, tls={ca!r}, user="root", password={password!r})
+watch = kv.watch("old", from_revision=kv.put("old", b"x" * 1_000_000).revision)
+assert next(watch).item == kv.get("old")
+names = [kv.status(address).name for address in endpoints.split(",")]
+file = io.BytesIO()
+kv.backup(file)
+try:
+    Client(endpoints, transport="grpc", tls={ca!r}, user="root", password="wrong").get("old")
+except kvorum.Unauthenticated:
+    print(kvorum.__version__, *names, file.tell() > 1000, flush=True)
+"""
 
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
@@ -122,6 +139,38 @@ async def test_bootstrap_with_an_old_initial_node_uses_a_level_that_it_supports(
         await check_replicas_agree(cluster)
     finally:
         cluster.end()
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda one: one.version, indirect=True)
+async def test_old_and_new_nodes_form_a_cluster_over_grpc(old: Path, tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, options=["--peer-transport", "grpc"])
+    cluster.transport = "grpc"
+    cluster.nodes[1].modules = old
+    try:
+        cluster.start()
+        await cluster.ready()
+        for node in cluster.nodes:
+            await lead_once(cluster, node)
+        # Without one of the new nodes, the quorum needs both releases.
+        for node in cluster.nodes[::2]:
+            node.signal(signal.SIGTERM)
+            assert await asyncio.to_thread(node.wait) == 0
+            await cluster.ready()
+            node.start()
+        await lead_once(cluster, node)
+        await check_replicas_agree(cluster)
+    finally:
+        cluster.end()
+
+
+@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda one: one.version, indirect=True)
+async def test_old_client_uses_grpc_with_new_nodes(
+    release: Release, old: Path, tmp_path: Path
+) -> None:
+    async with guarded_cluster(tmp_path) as cluster:
+        code = OLD_GRPC_CLIENT.format(ca=cluster.ca, password=PASSWORD)
+        with Program(cluster, code, modules=old) as program:
+            assert await program.line() == f"{release.version} n1 n2 n3 True"
 
 
 async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(

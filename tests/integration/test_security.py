@@ -23,6 +23,7 @@ from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, WatchFrame
 from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken
+from kvorum_server.clients import health_service, reflection_service
 from kvorum_server.transport.call_guard import TAKES, Anybody
 from tests.kit.grpcurl import call_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster
@@ -129,7 +130,9 @@ async def test_grpc_rejection_has_its_reason_regardless_of_timing(
 
 
 def test_every_row_of_the_access_table_is_covered() -> None:
-    services = {"Store/*", "grpc.health.v1.Health/*", "grpc.reflection.v1alpha.ServerReflection/*"}
+    services = {
+        f"{name}/*" for name in ("Store", health_service.SERVICE, *reflection_service.SERVICES)
+    }
     assert set(TAKES) == {*REQUESTS, *services, *PATHS}
 
 

@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
-import json
+import itertools
 import re
+import shlex
 import signal
-from collections.abc import AsyncIterator, Iterable, Iterator
+import subprocess
+from collections.abc import AsyncIterator, Iterable
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -16,6 +18,7 @@ from google.protobuf.message import Message
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from tests.integration.grpc_clients import need_grpcurl
 from tests.integration.node_js import run_script
 from tests.kit.cluster import (
     PATIENCE_SECONDS,
@@ -25,11 +28,10 @@ from tests.kit.cluster import (
     free_ports,
     running_cluster,
 )
-from tests.kit.grpcurl import call_by_reflection
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs/guide/other-languages.md").read_text(encoding="utf-8")
-COMMAND = re.compile(r"\$ grpcurl -plaintext -d '(.*)' (\S+) (\S+)/(\w+)\n([^$]*)")
+COMMAND = re.compile(r"\$ (grpcurl -plaintext .*)\n([^$`]*)")
 
 M = TypeVar("M", bound=Message)
 
@@ -81,29 +83,18 @@ def code_of(error: grpc.aio.AioRpcError) -> str:
 # --- The manual ---
 
 
-def objects_in(text: str) -> Iterator[Any]:
-    """Yield each of the concatenated JSON objects in `text`."""
-    while text := text.strip():
-        found, end = json.JSONDecoder().raw_decode(text)
-        yield found
-        text = text[end:]
-
-
-def without_progress(message: Any) -> Any:
-    """Drop the revisions from a watch's resume position, because they depend on timing."""
-    return message | {"resume": list(message["resume"])} if "resume" in message else message
-
-
 async def test_grpcurl_commands_match_the_docs(tmp_path: Path) -> None:
+    need_grpcurl()
+    commands = COMMAND.findall(PAGE)
+    assert len(commands) == PAGE.count("$ grpcurl -plaintext")
     async with new_cluster(tmp_path, 1) as cluster:
-        commands = COMMAND.findall(PAGE)
-        assert len(commands) == PAGE.count("$ grpcurl -plaintext")
-        with grpc.insecure_channel(cluster.endpoints) as channel:
-            for request, _, service, method, shown in commands:
-                expected = list(map(without_progress, objects_in(shown.partition("```")[0])))
-                answers = call_by_reflection(channel, service, method, request)
-                told = [without_progress(next(answers)) for _ in expected]
-                assert told == expected, method
+        for command, shown in commands:
+            arguments = shlex.split(command.replace("127.0.0.1:7400", cluster.endpoints))
+            with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
+                assert process.stdout is not None
+                printed = "".join(itertools.islice(process.stdout, shown.count("\n")))
+                process.terminate()  # a watch never ends
+            assert printed == shown
 
 
 async def test_the_example_for_node_js_runs(tmp_path: Path) -> None:

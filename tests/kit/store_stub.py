@@ -12,9 +12,14 @@ from tests.kit.cluster import PATIENCE_SECONDS
 STORE = api.DESCRIPTOR.services_by_name["Store"]
 
 
+def method_of(request: Message) -> Any:
+    """Return the descriptor of the method whose request type is that of `request`."""
+    return STORE.methods_by_name[type(request).__name__.removesuffix("Request")]
+
+
 def start_call(channel: grpc.aio.Channel, request: Message, **options: Any) -> Any:
     """Start the call whose request type is that of `request`."""
-    method = STORE.methods_by_name[type(request).__name__.removesuffix("Request")]
+    method = method_of(request)
     create: Any = channel.unary_stream if method.server_streaming else channel.unary_unary
     parse = GetMessageClass(method.output_type).FromString
     stub = create(f"/{STORE.full_name}/{method.name}", None, parse)

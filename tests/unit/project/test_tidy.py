@@ -39,14 +39,15 @@ MAY_SKIP = {
     "tests/deploy/tools.py",
     "tests/integration/browser.py",
     "tests/integration/dig.py",
+    "tests/integration/grpc_clients.py",
     "tests/integration/http2_proxy.py",
     "tests/integration/load_generators.py",
     "tests/integration/node_js.py",
     "tests/integration/released.py",
 }
 """The files that may skip a test. Each has one reason: network namespaces are not permitted;
-Chromium, `dig`, nghttpx, Node.js, Prometheus, systemd, `kubectl`, etcd, h2load or Go is missing; or
-the clone lacks the commit of the previous release.
+Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd,
+h2load or Go is missing; or the clone lacks the commit of the previous release.
 """
 
 HOMES: dict[str, tuple[str, ...]] = {

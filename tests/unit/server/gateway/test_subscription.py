@@ -23,7 +23,9 @@ LARGE_VALUE = b"x" * 200_000
 class Reader:
     """A subscriber to all keys that accepts ``credit`` batches."""
 
-    def __init__(self, node: Node, first_revision: int, *, is_relayed: bool = False) -> None:
+    def __init__(
+        self, node: Node, kv: AsyncClient, first_revision: int, *, is_relayed: bool = False
+    ) -> None:
         self.credit = 0
         self.events: list[tuple[int, bytes]] = []
         self.batches: list[EventBatch] = []
@@ -38,7 +40,7 @@ class Reader:
             watches=node.core.watches,
             remote=RemoteCaller("127.0.0.1:1"),
             identity=None,
-            caller=node.gateway._clients.get(None, None).caller,
+            caller=kv._caller,
         )
 
     def can_accept(self, size: int) -> bool:
@@ -75,7 +77,6 @@ async def node_and_client(
     directory: Path, **options: Any
 ) -> AsyncIterator[tuple[Node, AsyncClient]]:
     async with local_node(directory, **options) as node, AsyncClient(node.config.listen) as kv:
-        await node.gateway._clients.get(None, None).count()
         yield node, kv
 
 
@@ -90,7 +91,7 @@ async def test_subscriber_detached_within_a_revision_gets_each_event_once(
         deletion = expected[-1][0] + 1
         expected += [(deletion, key) for key in keys]
         expected.append(((await kv.put("k-last", "")).revision, b"k-last"))
-        reader = Reader(node, expected[0][0], is_relayed=is_relayed)
+        reader = Reader(node, kv, expected[0][0], is_relayed=is_relayed)
         await reader.read(len(expected))
     assert reader.events == expected
     assert sum(batch.last_revision == deletion for batch in reader.batches) >= 3
@@ -99,7 +100,7 @@ async def test_subscriber_detached_within_a_revision_gets_each_event_once(
 async def test_writes_while_detached_are_read_from_the_history(tmp_path: Path) -> None:
     async with node_and_client(tmp_path) as (node, kv):
         first = (await kv.put("k", "")).revision
-        reader = Reader(node, first)
+        reader = Reader(node, kv, first)
         for count in (11, 21, 31):
             await asyncio.gather(*(kv.put("k", "") for _ in range(10)))
             await reader.read(count)
@@ -111,7 +112,7 @@ async def test_subscriber_behind_the_history_fails_as_compacted(
     tmp_path: Path, is_relayed: bool
 ) -> None:
     async with node_and_client(tmp_path) as (node, kv):
-        reader = Reader(node, (await kv.put("k", "")).revision, is_relayed=is_relayed)
+        reader = Reader(node, kv, (await kv.put("k", "")).revision, is_relayed=is_relayed)
         await reader.read(1)
         await kv.put("k", "")
         last = (await kv.put("k", "")).revision

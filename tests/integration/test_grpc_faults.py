@@ -1,0 +1,368 @@
+"""gRPC callers during shutdowns, crashes and network faults, and in unusual environments."""
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import grpc.aio
+import pytest
+from grpc_health.v1.health_pb2 import HealthCheckResponse
+
+from kvorum_proto import store_pb2 as api
+from kvorum_proto.peer_pb2 import PeerHello
+from tests.kit.cluster import (
+    UNREACHABLE,
+    Cluster,
+    NodeProcess,
+    eventually,
+    loopback,
+    running_cluster,
+)
+from tests.kit.store_stub import ending_of, read_changes, start_call, start_watch
+
+RETRY_POLICY = {
+    "maxAttempts": 5,
+    "initialBackoff": "0.05s",
+    "maxBackoff": "1s",
+    "backoffMultiplier": 2,
+    "retryableStatusCodes": ["UNAVAILABLE"],
+}
+
+
+def connect(address: str) -> grpc.aio.Channel:
+    """Return a channel that never retries a call."""
+    return grpc.aio.insecure_channel(address, [("grpc.enable_retries", 0)])
+
+
+async def wait_until_serving(node: NodeProcess) -> None:
+    async def is_serving() -> bool:
+        async with connect(node.address) as channel:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                response = await channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
+                return bool(HealthCheckResponse.FromString(response).status == 1)
+        return False
+
+    await eventually(is_serving, f"{node.name} is serving")
+
+
+class Writers:
+    """Concurrent loops that each increment one key and put another, without request ids."""
+
+    COUNT = 16
+
+    def __init__(self, channel: grpc.aio.Channel) -> None:
+        self._channel = channel
+        self.counts = [0] * self.COUNT
+        """The acknowledged increments of each loop."""
+        self.errors: list[grpc.aio.AioRpcError] = []
+        self._is_stopping = False
+        self._loops = asyncio.gather(*map(self._write, range(self.COUNT)))
+
+    async def _write(self, number: int) -> None:
+        try:
+            while not self._is_stopping:
+                result = await start_call(self._channel, api.IncrementRequest(key=b"n%d" % number))
+                self.counts[number] += 1
+                assert result.value == self.counts[number], "an increment was lost or repeated"
+                await start_call(self._channel, api.PutRequest(key=b"put", value=b"v"))
+        except grpc.aio.AioRpcError as error:
+            self.errors.append(error)
+
+    async def advance(self) -> None:
+        """Wait until every loop has made more calls."""
+        before = list(self.counts)
+
+        async def has_advanced() -> bool:
+            assert not self.errors
+            if self._loops.done():
+                self._loops.result()
+            return all(now > then + 2 for now, then in zip(self.counts, before, strict=True))
+
+        await eventually(has_advanced, "all writers have advanced")
+
+    async def stop(self) -> None:
+        self._is_stopping = True
+        await self._loops
+
+    async def check_stored_counts(self, cluster: Cluster) -> None:
+        async with cluster.client() as kv:
+            stored = {item.key: int(item.value) async for item in kv.scan(prefix="n")}
+        assert stored == {b"n%d" % number: count for number, count in enumerate(self.counts)}
+
+
+# --- Shutdown and crashes ---
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_sigterm_reports_not_serving_and_finishes_running_writes(
+    count: int, tmp_path: Path
+) -> None:
+    async with running_cluster(tmp_path, count) as cluster:
+        node = await cluster.leader()
+        await wait_until_serving(node)
+        async with connect(node.address) as channel:
+            stub: Any = channel.unary_stream("/grpc.health.v1.Health/Watch")
+            health = stub(b"")
+            assert HealthCheckResponse.FromString(await health.read()).status == 1
+            watch = await start_watch(channel, api.WatchRequest(key=b"quiet"))
+            writers = Writers(channel)
+            await writers.advance()
+            node.signal(signal.SIGTERM)
+            status = HealthCheckResponse.FromString(await health.read()).status
+            assert status == HealthCheckResponse.NOT_SERVING
+            assert await ending_of(watch) == ("UNAVAILABLE", "STOPPING")
+            assert await asyncio.to_thread(node.wait) == 0
+            await writers.stop()
+        assert [error.code().name for error in writers.errors] == ["UNAVAILABLE"] * Writers.COUNT
+        node.start()
+        # No call that failed was applied.
+        await writers.check_stored_counts(cluster)
+
+
+async def test_write_that_outlasts_the_shutdown_is_not_reported_as_retryable(
+    tmp_path: Path,
+) -> None:
+    """A retry policy repeats UNAVAILABLE, and this write may still be committed."""
+    async with running_cluster(tmp_path, options=["--shutdown-grace-ms", "1000"]) as cluster:
+        leader = await cluster.leader()
+        async with connect(leader.address) as channel:
+            await start_call(channel, api.IncrementRequest(key=b"n"))
+            for node in cluster.nodes:
+                if node is not leader:
+                    node.signal(signal.SIGSTOP)
+            write = start_call(channel, api.IncrementRequest(key=b"n"))
+
+            async def is_appended() -> bool:
+                status = await cluster.status(leader)
+                return status is not None and status.groups[1].log_last > status.groups[1].commit
+
+            await eventually(is_appended, "the write is in the leader's log")
+            leader.signal(signal.SIGTERM)
+            assert await ending_of(write) == ("DEADLINE_EXCEEDED", "UNKNOWN_OUTCOME")
+        assert await asyncio.to_thread(leader.wait) == 0
+
+
+async def test_sigterm_sends_goaway_twice(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, 1) as cluster:
+        (node,) = cluster.nodes
+        reader, writer = await asyncio.open_connection(*node.address.split(":"))
+        with contextlib.closing(writer):
+            writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+            received = await reader.readexactly(9)
+            node.signal(signal.SIGTERM)
+            received += await reader.read()
+    goaways = []
+    while received:
+        end = 9 + int.from_bytes(received[:3])
+        if received[3] == 7:
+            goaways.append((int.from_bytes(received[9:13]), int.from_bytes(received[13:17])))
+        received = received[end:]
+    assert goaways == [(2**31 - 1, 0), (0, 0)], "each has the last stream id and NO_ERROR"
+
+
+@pytest.mark.parametrize("policy", ["round_robin", "pick_first"])
+async def test_rolling_restart_with_a_standard_retry_policy_fails_no_write(
+    policy: str, tmp_path: Path
+) -> None:
+    config = {
+        "loadBalancingConfig": [{policy: {}}],
+        "methodConfig": [{"name": [{"service": "kvorum.v1.Store"}], "retryPolicy": RETRY_POLICY}],
+    }
+    options = [("grpc.service_config", json.dumps(config)), ("grpc.max_reconnect_backoff_ms", 200)]
+    async with (
+        running_cluster(tmp_path, options=["--partitions", "2"]) as cluster,
+        grpc.aio.insecure_channel(f"ipv4:{cluster.endpoints}", options) as channel,
+    ):
+        writers = Writers(channel)
+        for node in cluster.nodes:
+            await writers.advance()
+            node.signal(signal.SIGTERM)
+            assert await asyncio.to_thread(node.wait) == 0
+            node.start()
+            await wait_until_serving(node)
+        await writers.advance()
+        await writers.stop()
+        assert not writers.errors
+        await writers.check_stored_counts(cluster)
+
+
+async def test_writes_at_a_follower_survive_a_killed_leader_and_apply_once(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        leader = await cluster.leader()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        async with connect(follower.address) as channel:
+            writers = Writers(channel)
+            await writers.advance()
+            leader.kill()
+            await writers.advance()
+            await writers.stop()
+        assert not writers.errors
+        await writers.check_stored_counts(cluster)
+
+
+# --- The environment ---
+
+
+async def check_grpc_is_served(
+    directory: Path, count: int, after_start: Callable[[], object] = int
+) -> None:
+    """Use gRPC between nodes, from the SDK and through ``Store``."""
+    cluster = Cluster(directory, count, options=["--peer-transport", "grpc"])
+    cluster.transport = "grpc"
+    try:
+        cluster.start()
+        await cluster.ready()
+        after_start()
+        for node in cluster.nodes:
+            direct = [("grpc.enable_http_proxy", 0)]
+            async with grpc.aio.insecure_channel(node.address, direct) as channel:
+                found = await start_call(channel, api.GetRequest(key=b"ready"), wait_for_ready=True)
+            assert found.item.value == b"yes"
+    finally:
+        cluster.end()
+
+
+@pytest.mark.parametrize("state", ["missing", "deleted", "unwritable", "with a space"])
+async def test_grpc_needs_no_temporary_directory(
+    state: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Even root cannot create files in /proc.
+    temporary = Path("/proc") if state == "unwritable" else tmp_path / state
+    is_created = state in ("deleted", "with a space")
+    if is_created:
+        temporary.mkdir()
+    monkeypatch.setenv("TMPDIR", str(temporary))
+    monkeypatch.setattr(NodeProcess, "fork_server", None)  # it has already chosen a directory
+    # rmdir fails unless the node has left the directory empty.
+    await check_grpc_is_served(tmp_path, 1, temporary.rmdir if is_created else int)
+
+
+async def test_grpc_transports_ignore_proxy_variables(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    for name in ("http_proxy", "https_proxy", "grpc_proxy"):
+        monkeypatch.setenv(name, f"http://{UNREACHABLE}")
+    await check_grpc_is_served(tmp_path, 3)
+
+
+# --- Relayed watches ---
+
+
+async def test_watch_on_a_node_without_the_partition_survives_its_sources(tmp_path: Path) -> None:
+    options = ["--partitions", "2", "--watch-progress-interval-ms", "100"]
+    async with running_cluster(tmp_path, 5, options=options) as cluster, cluster.client() as kv:
+        partition, _ = await kv.partitions()
+        node = next(one for one in cluster.nodes if one.address not in partition.replicas)
+        async with connect(node.address) as channel:
+            watch = await start_watch(channel, api.WatchRequest(prefix=b"k"))
+            keys: list[bytes] = []
+            for source in [one for one in cluster.nodes if one.address in partition.replicas]:
+                source.kill()
+                keys += [b"k/%s/%d" % (source.name.encode(), number) for number in range(20)]
+                await asyncio.gather(*(kv.put(key, "") for key in keys[-20:]))
+                changes = await read_changes(watch, 20)
+                assert sorted(change.item.key for change in changes) == sorted(keys[-20:])
+                source.start()
+                await wait_until_serving(source)
+            await asyncio.gather(*(kv.put(f"other/{number}", "") for number in range(20)))
+            newest = await kv.current_revision(group=partition.group)
+            while (message := await watch.read()).resume[partition.group] <= newest:
+                assert not message.changes
+
+
+class Network:
+    """TCP forwarders in front of the nodes, which drop the connections that ``blocks`` selects.
+
+    ``blocks`` receives the name of the destination and the first bytes of the connection.
+    """
+
+    def __init__(self) -> None:
+        self._blocks: Callable[[str, bytes], bool] = lambda name, head: False
+        self._open: dict[asyncio.StreamWriter, tuple[str, bytearray]] = {}
+        self.tasks: set[asyncio.Task[Any]] = set()
+
+    def block(self, blocks: Callable[[str, bytes], bool]) -> None:
+        self._blocks = blocks
+        for writer, (name, head) in self._open.items():
+            if blocks(name, bytes(head)):
+                writer.transport.abort()
+
+    async def forward(
+        self, name: str, address: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self.tasks.add(task)
+        head = bytearray()
+        self._open[writer] = name, head
+
+        async def copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+            with contextlib.closing(sink), contextlib.suppress(OSError):
+                while data := await source.read(1 << 16):
+                    if source is reader:
+                        head.extend(data[: 200 - len(head)])
+                    if self._blocks(name, bytes(head)):
+                        return
+                    sink.write(data)
+
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            node_reader, node_writer = await asyncio.open_connection(*address.split(":"))
+            await asyncio.gather(copy(reader, node_writer), copy(node_reader, writer))
+        del self._open[writer]
+        self.tasks.discard(task)
+
+
+@contextlib.asynccontextmanager
+async def cluster_behind(network: Network, directory: Path) -> AsyncIterator[dict[str, str]]:
+    """Run three nodes behind `network`, and yield the addresses that bypass it, by node name."""
+    options = ["--watch-silence-ms-max", "500", "--watch-progress-interval-ms", "100"]
+    cluster = Cluster(directory, options=options)
+    direct = {
+        node.name: place.address for node, place in zip(cluster.nodes, loopback(3), strict=True)
+    }
+    with contextlib.ExitStack() as stack:
+        stack.callback(cluster.end)
+        for node in cluster.nodes:
+            forward = partial(network.forward, node.name, direct[node.name])
+            stack.callback((await asyncio.start_server(forward, *node.address.split(":"))).close)
+            node.start("--listen", direct[node.name], "--advertise", node.address)
+        await cluster.ready()
+        yield direct
+    await asyncio.gather(*network.tasks)
+
+
+def is_peer_stream_of_n3(destination: str, head: bytes) -> bool:
+    is_from_n3 = PeerHello(name="n3").SerializeToString() in head
+    return b"Peer/Exchange" in head and (destination == "n3" or is_from_n3)
+
+
+async def test_watch_on_a_node_that_is_cut_off_is_relayed_or_ended(tmp_path: Path) -> None:
+    network = Network()
+    async with (
+        cluster_behind(network, tmp_path) as direct,
+        connect(direct["n1"]) as healthy,
+        connect(direct["n3"]) as cut_off,
+    ):
+        watch = await start_watch(cut_off, api.WatchRequest(key=b"k"))
+        for value in range(1, 6):
+            if value == 2:
+                network.block(is_peer_stream_of_n3)
+            await start_call(healthy, api.IncrementRequest(key=b"k"))
+            assert [one.item.value for one in await read_changes(watch, 1)] == [b"%d" % value]
+
+        # The node can still reach itself, but no other node.
+        network.block(
+            lambda destination, head: (
+                is_peer_stream_of_n3(destination, head)
+                or (destination != "n3" and b"KV/Watch" in head)
+            )
+        )
+        assert await ending_of(watch) == ("UNAVAILABLE", "TOO_STALE")
