@@ -44,6 +44,7 @@ from kvorum_server.transport.status import ERROR_KEY
 
 SERVICE = "/kvorum.v1.Store/"
 SESSION = "KV/Session"
+WATCH = "KV/Watch"
 CREDENTIALS_CHECK_SECONDS = 1.0
 
 
@@ -92,7 +93,7 @@ class Gateway:
         """The streaming calls, by method, caller and whether they started without auth."""
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
-        streams = Streams(node.watches, node.config.watch_progress_interval_ms / 1000)
+        streams = Streams(node.watches, node.config)
         handlers: dict[str, Callable[..., CallHandler]] = {
             "Get": GetCall,
             **{name: partial(WriteCall, method) for name, method in WRITE_METHODS.items()},
@@ -142,8 +143,11 @@ class Gateway:
         async def dial(address: str, method: str) -> Dialled:
             # The token is issued for each connection, because the signing key may have changed.
             token = self._guard.token(client.user)
-            if method == SESSION and address in (self._address, self._node.clients.hello().address):
-                return self._open_local_stream(token)
+            if address in (self._address, self._node.clients.hello().address):
+                if method == SESSION:
+                    return self._open_local_stream(token)
+                if method == WATCH:
+                    raise StreamBroken("a node relays only the watches that it cannot serve itself")
             return await self._dial_node(address, method, token=token)
 
         client = NodeClient(self._address, dial, identity, self._randomness)
@@ -164,9 +168,8 @@ class Gateway:
     # --- Calls ---
 
     def _requester(self, caller: RemoteCaller) -> Requester:
-        # Only rejections for lack of a permission are audited, and a command's origin is stored in
-        # the log, so it is omitted where auth is impossible.
-        may_be_audited = self._own_caller.is_encrypted
+        # A command's origin is stored in the log, so it is omitted where nothing can use it.
+        may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         return Requester(
             caller.address,
             self._guard.identity(caller),

@@ -13,6 +13,7 @@ from kvorum._core.scan import Paged
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.config import Config
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import DEFAULT_SECONDS, cluster_timeout, parse
@@ -40,9 +41,10 @@ class Streams:
     Each page, and the start of a watch, is still limited to the default timeout.
     """
 
-    def __init__(self, watches: WatchStreams, progress_seconds: float) -> None:
+    def __init__(self, watches: WatchStreams, config: Config) -> None:
         self._watches = watches
-        self._progress_seconds = progress_seconds
+        self._progress_seconds = config.watch_progress_interval_ms / 1000
+        self._silence_seconds_max = config.watch_silence_ms_max / 1000
         self._encoder = EventEncoder(encode_changes)
         self._page_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._node_slots = asyncio.Semaphore(PAGES_PER_NODE)
@@ -104,7 +106,9 @@ class Streams:
                 identity=requester.identity,
                 caller=client.caller,
             )
-            await WatchCall(context, subscribe).run(self._progress_seconds)
+            await WatchCall(context, subscribe).run(
+                self._progress_seconds, self._silence_seconds_max
+            )
 
     async def _send_pages(
         self,

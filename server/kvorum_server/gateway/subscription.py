@@ -12,8 +12,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
-from kvorum import KvorumError
-from kvorum._core.watch_registry import RETRYABLE_CODES
+from kvorum import KvorumError, TooStale
+from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
 from kvorum_proto.command_pb2 import BUSY
@@ -102,6 +102,7 @@ class Relay:
         self._reader.wanted = self
         self._wake = wake
         self._is_woken = False
+        self._woken_at = self._pump.loop.time()
         self._pump.flush_soon()
 
     def done(self) -> bool:
@@ -110,7 +111,7 @@ class Relay:
 
     def set_result(self, result: object, /) -> None:
         """See ``Promise``."""
-        self._is_woken = True
+        self._is_woken, self._woken_at = True, self._pump.loop.time()
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
@@ -135,6 +136,11 @@ class Relay:
         if feed.carrier is not None:
             feed.carrier.apply_progress(feed)
         return 0 if self._reader.events else feed.revision
+
+    def silent_seconds(self) -> float:
+        """Return the time since a node last sent events or progress."""
+        received_at = max(self._woken_at, self._registry.received_at(self._reader))
+        return self._pump.loop.time() - received_at
 
     def close(self) -> None:
         """End the watch."""
@@ -192,6 +198,16 @@ class Subscription:
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 
+    def check_relays(self, silence_seconds_max: float) -> None:
+        """Raise TooStale if no node serves a relay, so that the subscriber can use another node."""
+        for position, relay in self._relays.items():
+            # The library probes an idle node, and then waits as long again for the response.
+            if relay.silent_seconds() > silence_seconds_max + 2 * QUIET_SECONDS:
+                raise TooStale(
+                    f"this node cannot reach a current replica of partition {position.group}; "
+                    "resume the watch on another node"
+                )
+
     def _create(self, position: Position) -> WatchCreate:
         create = WatchCreate()
         create.CopyFrom(self._wanted)
@@ -213,7 +229,7 @@ class Subscription:
                 return
         if watched.progress:
             for position in self.positions:
-                # A notification says nothing about a watch that the replica has ended.
+                # A notification does not cover a watch that the replica has ended.
                 if position.group in watched.progress and position not in self._relays:
                     position.advance(watched.progress[position.group][0] + 1)
 

@@ -39,7 +39,7 @@ class WatchCall:
         """Receives the size of the batch that did not fit, or the error that ends the watch."""
         self._is_quiet = False
 
-    async def run(self, progress_seconds: float) -> None:
+    async def run(self, progress_seconds: float, silence_seconds_max: float) -> None:
         """Send changes until the call is cancelled, and progress if there are none for a while.
 
         Raise the KvorumError that ends the watch.
@@ -50,6 +50,7 @@ class WatchCall:
             self._subscription.attach()
             try:
                 while not self._detached.done():
+                    self._subscription.check_relays(silence_seconds_max)
                     self._send_progress_if_quiet()
                     await asyncio.wait((self._detached,), timeout=progress_seconds / 2)
             finally:

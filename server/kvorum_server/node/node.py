@@ -215,6 +215,7 @@ class Node:
             self.gateway.methods,
             http=http,
             guard=guard,
+            level=lambda: core.manager.directory.level,
             tls=self._tls,
             tls_policy=self._make_tls_policy(guard),
             replies=core.clients.replies,

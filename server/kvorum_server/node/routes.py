@@ -94,6 +94,7 @@ class Server:
         *,
         http: HttpServer,
         guard: CallGuard,
+        level: Callable[[], int],
         tls: Tls | None,
         tls_policy: TlsPolicy,
         replies: ReplyBudget,
@@ -113,7 +114,8 @@ class Server:
         self.http2 = Http2Server(
             {**methods, **grpc_methods, **self._standard_methods()},
             authorize=guard.refuse,
-            accounts_version=guard.accounts_version,
+            # The gateway caches the origin of a caller, which depends on the feature level.
+            accounts_version=lambda: (guard.accounts_version(), level()),
             http=http.protocol,
             streams_max=config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
             replies=replies,
