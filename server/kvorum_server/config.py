@@ -212,11 +212,15 @@ class Config:
         1,
     )
     client_connections_max: int = _option(
-        1024, "Maximum client streams on one node, counted after the handshake.", 1
+        1024,
+        "Maximum client streams on one node, counted after the handshake, and separately the "
+        "maximum gRPC Scan calls.",
+        1,
     )
     user_connections_max: int = _option(
         0,
-        "Maximum client streams of one user on one node; 0 = only client_connections_max applies.",
+        "Maximum client streams, and separately gRPC Scan calls, of one user on one node; 0 = only "
+        "client_connections_max applies.",
         0,
     )
     client_outbox_bytes_max: int = _option(
@@ -237,13 +241,18 @@ class Config:
     )
 
     # Watches
-    client_watches_max: int = _option(10_000, "Maximum watches on one client stream.", 1)
+    client_watches_max: int = _option(
+        10_000, "Maximum watches on one client stream or gRPC connection.", 1
+    )
     watches_max: int = _option(100_000, "Maximum watches on one node; further watches get BUSY.", 1)
     user_watches_max: int = _option(
         0, "Maximum watches of one user on one node; 0 = only watches_max applies.", 0
     )
     watch_progress_interval_ms: int = _option(
-        10_000, "Interval between progress notifications for a client's watches.", 1
+        10_000,
+        "Interval between progress notifications for a client's watches, and the longest silence "
+        "of a gRPC Watch call.",
+        1,
     )
     watch_silence_ms_max: int = _option(
         5000,
@@ -420,7 +429,10 @@ class Config:
         1,
     )
     shutdown_grace_ms: int = _option(
-        4000, "Maximum duration of a graceful shutdown after SIGTERM.", 1
+        4000,
+        "Maximum duration of a graceful shutdown after SIGTERM. Running gRPC calls get up to three "
+        "quarters of it.",
+        1,
     )
     log_level: str = _option("info", "Minimum log level: debug, info, warning or error.")
     log_format: str = _option("console", "Log format: console or json.")
