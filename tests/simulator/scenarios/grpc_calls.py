@@ -41,6 +41,8 @@ BURSTS_PER_WATCH_MAX = 5
 READ_PAUSES_SECONDS = (0.0, 0.0, 0.05, 0.3)
 CATCH_UP_SECONDS = 2.0
 """How long a workload step waits for its watch."""
+SETTLE_SECONDS = 20
+"""How long each of the three final conditions may take."""
 POLL_SECONDS = 0.05
 
 
@@ -52,8 +54,10 @@ class GrpcCalls:
         self._setup = run.setup
         self._cluster = cluster = run.setup.cluster
         cluster.grpc_servers = []
-        self._settle_seconds = cluster.options.liveness / SECOND / 3
-        """How long each of the three final conditions may take."""
+        # A node detects a lost connection only by a timeout, which some profiles do not allow for.
+        simulation = run.setup.simulation
+        liveness = max(simulation.options.liveness, 3 * SETTLE_SECONDS * SECOND)
+        simulation.options = replace(simulation.options, liveness=liveness)
         options = replace(cluster.options, leases=0.0)
         self._workloads = [Workload(options, generator, generator, prefix) for prefix in PREFIXES]
         self._table: RoutingTable | None = None
@@ -151,7 +155,7 @@ class GrpcCalls:
     async def _finish_watch(self, watch: GrpcWatch) -> None:
         user = self._user(self._setup.processes[-1])
         following = asyncio.create_task(watch.follow(user, self._acknowledged, 0.0))
-        has_caught_up = await self._catch_up(watch, self._settle_seconds)
+        has_caught_up = await self._catch_up(watch, SETTLE_SECONDS)
         _stop(following)
         positions = {group: log.since for group, log in watch.logs.items()}
         require(has_caught_up, f"a watch is stuck at {positions} of {self._acknowledged}")
@@ -163,12 +167,12 @@ class GrpcCalls:
         def in_use() -> dict[str, dict[str, int]]:
             return {name: used for name, one in servers.items() if (used := one.resources_in_use())}
 
-        await _wait_until(lambda: not in_use(), self._settle_seconds)
+        await _wait_until(lambda: not in_use(), SETTLE_SECONDS)
         require(not in_use(), f"idle nodes still hold resources: {in_use()}")
         for user in self._users.values():
             user.disconnect()
         await _wait_until(
-            lambda: not any(one.connections for one in servers.values()), self._settle_seconds
+            lambda: not any(one.connections for one in servers.values()), SETTLE_SECONDS
         )
         for name, server in servers.items():
             require(not server.connections, f"{name} keeps the connections of departed clients")
