@@ -108,9 +108,8 @@ class BackupService:
         )
 
     async def _open(self, asked: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Return the backup header and a snapshot of the requested group, or an error.
-
-        Wait until the group has reached the requested revision.
+        """Return the backup header and a snapshot of the Raft group that `asked` names, or an
+        error. Wait until that group has reached the requested revision.
         """
         if self._streams > self._config.backup_streams_max:
             return Error(

@@ -98,7 +98,9 @@ class ClientStreams:
         return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
-        """Call `check` when the token of stream `number` expires at `log_time`."""
+        """Call `check` when the authentication token of stream `number` expires. `log_time` is the
+        expiry time on the cluster's clock, in milliseconds.
+        """
         self._expiries[number] = log_time, check
         self._next_expiry = min(self._next_expiry, log_time)
 
@@ -113,7 +115,9 @@ class ClientStreams:
         self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
 
     def greet(self, number: int, identity: Identity | None) -> None:
-        """Count a stream that has sent its hello. Raises TooManyStreams."""
+        """Count stream `number` as a client of the user `identity`, once its handshake message has
+        arrived. Raise TooManyStreams if the node or that user has reached its connection limit.
+        """
         limit = self.config.client_connections_max
         permissions = self.access.known_permissions(identity)
         user = None if identity is None else identity.number
@@ -241,7 +245,9 @@ class ClientStream(QueuedStream[Item]):
         self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
-        """Validate the client's hello and schedule the reply. Raise BadFrame or TooManyStreams."""
+        """Validate the handshake message in the client's first `frame`, and schedule the reply.
+        Raise BadFrame if it is invalid, or TooManyStreams if a connection limit is reached.
+        """
         self._streams.check_hello(frame)
         found = self._streams.access.identify(self._caller.names.user, self._caller.token)
         self._streams.greet(self.number, None if isinstance(found, Error) else found)
@@ -254,7 +260,9 @@ class ClientStream(QueuedStream[Item]):
         self.nudge()
 
     def news(self) -> ServerHello | None:
-        """Return the current cluster information, or None if the client already has it."""
+        """Return a message with the cluster id, node identity and partition table, or None if the
+        client has already been sent this version of the table.
+        """
         hello = self._streams.hello()
         if self._sent_version == hello.table.version:
             return None

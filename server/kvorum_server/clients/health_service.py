@@ -14,7 +14,9 @@ SERVICE = "grpc.health.v1.Health"
 
 
 class HealthService:
-    """Reports one status for the node, under the empty name and under each name in `services`."""
+    """The standard gRPC health service. It reports the same status for the whole node (the empty
+    service name) and for each service name in `services`.
+    """
 
     def __init__(self, services: Sequence[str]) -> None:
         self._services = ("", *services)
@@ -72,7 +74,7 @@ class HealthService:
 
 
 def _first_field(payload: bytes) -> bytes:
-    """Encode `payload` as field 1 of a message, as in a map entry or a map."""
+    """Encode `payload` as a protobuf message whose only field has the number 1."""
     return BytesValue(value=payload).SerializeToString()
 
 

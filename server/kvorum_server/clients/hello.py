@@ -25,7 +25,9 @@ class HelloCache:
         self.refresh()
 
     def refresh(self) -> bool:
-        """Update the hello. Return whether the catalog or a leader has changed."""
+        """Update the cached cluster information that is sent to clients. Return whether the catalog
+        (the cluster's metadata) or the leader of any Raft group has changed.
+        """
         manager = self._manager
         bootstrap = manager.bootstrap
         if bootstrap is None:

@@ -38,7 +38,7 @@ class InFlight:
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """Subtract `requests` answered requests, and reduce the size by the same proportion."""
+        """Subtract `requests` from the request count, and reduce the byte count in proportion."""
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
         self.requests -= requests
@@ -100,7 +100,9 @@ class FairShareLimiter:
         )
 
     def give_back(self, connection: Connection, requests: int) -> None:
-        """Release `requests` answered requests. Do nothing if the connection was forgotten."""
+        """Stop counting `requests` answered requests of `connection` as in flight. Do nothing if
+        :meth:`forget` has already released all requests of that connection.
+        """
         holding = self._holdings.get(connection)
         if holding is None:
             return
@@ -128,7 +130,9 @@ class FairShareLimiter:
             self._rejected = InFlight()
 
     def send_away(self, requests: int, size_bytes: int) -> int:
-        """Count rejected requests and return their retry delay in milliseconds."""
+        """Record `requests` rejected requests of `size_bytes` bytes in total, and return how many
+        milliseconds their client should wait before it retries.
+        """
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes
         return retry_after_ms(

@@ -144,7 +144,9 @@ class Logins:
         return self._access.issue(identity, TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Return `caller` with a token for the given password. Raise LoginRefused."""
+        """Verify the `password` of the user `name`, and return a copy of `caller` with a new token.
+        Raise LoginRefused on failure. If auth is disabled, return `caller` unchanged.
+        """
         if not self._access.is_enforced:
             return caller
         return dataclasses.replace(
@@ -233,7 +235,8 @@ class Logins:
         password: str,
         host: str,
     ) -> bool:
-        """Return whether the password is right, after the `previous` attempt of the same source.
+        """Return whether `password` is correct for `user`. First wait for `previous`, the preceding
+        login attempt from the same network source, if there is one.
 
         A repeated wrong password is not counted again, because many programs may have an old one.
         """

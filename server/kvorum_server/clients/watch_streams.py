@@ -73,7 +73,9 @@ class WatchStream(ClientStream[Watched]):
         """Ignore a half-close, which ``grpcurl`` sends immediately. The watches continue."""
 
     def frames(self) -> Iterator[bytes]:
-        """Return the queued events as frames, preceded by the hello if it has changed."""
+        """Return the queued watch events as encoded frames. If the cluster information has changed
+        since it was last sent, the first frame includes it.
+        """
         waiting, first = self.take(), EncodedWatchedFrame()
         if (hello := self.news()) is not None:
             first.hello.CopyFrom(hello)
@@ -134,7 +136,9 @@ class WatchStreams:
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
-        """Queue the watch output of a turn on its stream, or drop it if the stream is closed."""
+        """Pass `watched` (watch events, progress and errors) to the stream or in-process subscriber
+        that it is addressed to. Drop it if that receiver is closed.
+        """
         stream = self._open.get(watched.connection)
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
@@ -145,7 +149,9 @@ class WatchStreams:
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:
-    """Yield frames of bounded size, starting with the contents of `first`."""
+    """Encode the watch events, errors and progress in `waiting` as frames of bounded size. `first`
+    is the frame to fill first, and may already have contents.
+    """
     frame, size = first, 0
     for watched in waiting:
         for watch, events in watched.events:

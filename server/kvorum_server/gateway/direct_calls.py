@@ -74,7 +74,9 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the request sender of this user's internal client. Raise ClientClosed."""
+        """Return the object that sends this user's requests to the cluster. Raise ClientClosed if
+        the gateway's internal clients have been closed.
+        """
         return self.clients.get(self._key, self.identity).caller
 
 
@@ -185,7 +187,9 @@ class DirectCall(ABC):
         self._submit(caller)
 
     def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
-        """Run the coroutine `step` in a task, for the rare call that must await other requests."""
+        """Run the coroutine `step` in a new task, on behalf of this call's user. Only the rare call
+        that must await further requests needs a task.
+        """
         requester = self._requester
 
         async def run() -> None:
@@ -230,16 +234,20 @@ class GetCall(DirectCall):
         self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
 
     def cancelled(self) -> None:
-        """Abandon the request, unless it is waiting for a replica on this node."""
+        """Abandon the Get because its call was cancelled. Do nothing if a replica on this node
+        already has the query, because its response will end the Get.
+        """
         if not self._is_local:
             super().cancelled()
 
     def set_result(self, response: Message) -> None:
-        """Handle the result from the dispatcher."""
+        """Handle the `response` to a Get that was sent through the client library."""
         self.answered(response.SerializeToString())
 
     def answered(self, response: bytes) -> None:
-        """Send `response`, or discard it and retry the Get later if the connection is full."""
+        """Send the encoded `response`. If the connection has too much unsent data, discard the
+        response instead, and repeat the Get once there is capacity.
+        """
         call, self._is_local = self._call, False
         if call.is_over or call.can_respond(len(response)):
             self._release()

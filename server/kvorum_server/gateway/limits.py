@@ -31,7 +31,9 @@ class StreamLimit:
 
     @contextlib.contextmanager
     def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Iterator[None]:
-        """Count `count` streams while the block runs. Raise Busy if they exceed a limit."""
+        """Count `count` streams against the limits of `connection`, the user `identity` and the
+        node for the duration of a ``with`` block. Raise Busy if a limit would be exceeded.
+        """
         user = 0 if identity is None else identity.number
         self._check("this connection", self._connection, self._shares.held(connection) + count)
         if identity is not None:
@@ -80,7 +82,9 @@ class Limits:
         )
 
     def start_call(self, connection: str, size_bytes: int, urgent: bool = False) -> None:
-        """Count a unary call as in flight. Raise Busy if its connection has used up its share."""
+        """Count a unary call of `size_bytes` bytes as in flight. Raise Busy if `connection` has
+        used up its fair share of the node's limit on requests in flight.
+        """
         if not self._calls.take(connection, 1, size_bytes, urgent=urgent):
             pause_ms = self._calls.send_away(1, size_bytes)
             raise Busy(f"the node is overloaded; try again in {pause_ms} ms")

@@ -51,7 +51,7 @@ class LocalStream:
         return self._frames.popleft()
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """Pass the node's frames to `consumer` instead of ``read``."""
+        """Call `consumer` with each frame from the node, instead of queuing it for ``read``."""
         self._consumer = consumer
         self._deliver_soon()
 

@@ -117,7 +117,9 @@ class Streams:
         requester: Requester,
         context: TaskCall,
     ) -> None:
-        """Read each page only when it can be queued, so that a waiting call holds none."""
+        """Stream the pages of `items` to the client. Each page is read only when the connection has
+        capacity for it, so that a call does not keep a page in memory while it waits.
+        """
         slots = self._page_slots.setdefault(
             requester.connection, asyncio.Semaphore(PAGES_PER_CONNECTION)
         )

@@ -38,7 +38,9 @@ class EventBatch:
 
 
 class EventEncoder:
-    """Converts batches with ``encode``, once for all subscribers in the same loop iteration."""
+    """Encodes lists of watch events with the function `encode`. Subscribers that receive the same
+    events in one event loop iteration share the result.
+    """
 
     def __init__(self, encode: Callable[[list[WatchEvent]], bytes]) -> None:
         self._encode = encode
@@ -63,11 +65,13 @@ class Subscriber(Protocol):
     """Receives the events of a subscription."""
 
     def can_accept(self, size: int) -> bool:
-        """Return whether a batch of `size` bytes may be delivered. If not, it is detached."""
+        """Return whether this subscriber can accept `size` bytes of events now. After False, the
+        subscription stops delivering events until it is attached again.
+        """
         ...
 
     def deliver(self, batch: EventBatch) -> None:
-        """Handle events. The subscription's positions already include them."""
+        """Handle a `batch` of watch events, which the subscription already counts as delivered."""
         ...
 
     def failed(self, error: KvorumError) -> None:
@@ -76,7 +80,9 @@ class Subscriber(Protocol):
 
 
 class Position:
-    """The progress in one partition: all before ``revision``, and ``seen`` events of it."""
+    """How far a watch has progressed in one partition. All events before ``revision`` have been
+    delivered, and so have the first ``seen`` events of that revision.
+    """
 
     def __init__(self, group: int, revision: int) -> None:
         self.group = group
@@ -92,7 +98,9 @@ class Position:
 
 
 class Relay:
-    """Receives the events of one partition from any node. It is its reader's promise."""
+    """Watches one partition through the client library, so that any node can supply the events. It
+    implements ``Promise`` so that the library can notify it of new events.
+    """
 
     def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
         self._pump = caller.connections.watch_pump()
@@ -115,7 +123,7 @@ class Relay:
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """See ``Promise``. The reader keeps the error."""
+        """Wake the subscription after the watch has failed. :meth:`take` then raises the error."""
         self.set_result(None)
 
     def take(self) -> list[WatchEvent]:
@@ -131,7 +139,9 @@ class Relay:
         return events
 
     def next_revision(self) -> int:
-        """Return a revision before which all events have been taken."""
+        """Return a revision such that :meth:`take` has returned all earlier events (0 if
+        unknown).
+        """
         (feed,) = self._reader.feeds
         if feed.carrier is not None:
             feed.carrier.apply_progress(feed)
@@ -150,7 +160,9 @@ class Relay:
 
 
 class Subscription:
-    """The range `wanted`, from the first revision in `starts` of each partition."""
+    """Delivers the changes of the key range `wanted` to `subscriber`. `starts` maps each watched
+    partition to the first revision to deliver.
+    """
 
     def __init__(
         self,
@@ -194,12 +206,16 @@ class Subscription:
         self._relays.clear()
 
     def refresh_positions(self) -> None:
-        """Include the progress notifications of other nodes in the positions."""
+        """Advance the resume position of each partition that is watched through another node, using
+        the progress notifications received from that node.
+        """
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 
     def check_relays(self, silence_seconds_max: float) -> None:
-        """Raise TooStale if no node serves a relay, so that the subscriber can use another node."""
+        """Raise TooStale if a partition that is watched through other nodes has sent nothing for
+        clearly more than `silence_seconds_max`, so that the client can resume on another node.
+        """
         for position, relay in self._relays.items():
             # The library probes an idle node, and then waits as long again for the response.
             if relay.silent_seconds() > silence_seconds_max + 2 * QUIET_SECONDS:
@@ -216,7 +232,7 @@ class Subscription:
         return create
 
     def _receive(self, watched: Watched) -> None:
-        """Handle the output of a turn."""
+        """Handle the watch events, errors and progress notifications from this node's replicas."""
         for number, events in watched.events:
             if not self._deliver(self.positions[number - 1], self._encoder.shared_batch_of(events)):
                 return

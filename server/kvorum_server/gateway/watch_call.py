@@ -29,7 +29,9 @@ def _encode_resume(group: int, revision: int) -> bytes:
 
 
 class WatchCall:
-    """The subscriber that sends changes to a caller. Its task runs only while it has to wait."""
+    """Sends the events of a subscription to the client of a gRPC watch call. Events are normally
+    sent from callbacks; the call's task takes over only when sending must wait.
+    """
 
     def __init__(self, context: TaskCall, subscribe: Callable[[Subscriber], Subscription]) -> None:
         self._context = context

@@ -69,7 +69,9 @@ class Instruments:
         self._leaders: dict[GroupId, str | int] = {}
 
     def record_turn(self, effects: Effects, begun_at: float, ended_at: float) -> None:
-        """Record the metrics of one processed batch of events, after its replies are sent."""
+        """Record the metrics of one batch of events that the node processed from `begun_at` to
+        `ended_at`, with the result `effects`. Call this after the batch's replies are sent.
+        """
         self.turns.observe(ended_at - begun_at)
         for served in effects.served:
             self._count(served, ended_at)

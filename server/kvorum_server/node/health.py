@@ -38,9 +38,9 @@ class Health:
         return not any(check.failure for check in self.checks())
 
     def _has_leader(self) -> bool:
-        """Return whether any local partition has a leader, or the catalog if there is no partition.
-
-        A single partition without a quorum must not take the node out of service.
+        """Return whether any partition replica on this node is in contact with a leader. If the
+        node has no partitions, check its replica of the catalog (the cluster's metadata) instead.
+        One partition without a quorum must not take the node out of service.
         """
         replicas = self._manager.replicas
         partitions = (one for group, one in replicas.items() if group != CATALOG_GROUP)

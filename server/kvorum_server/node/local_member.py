@@ -85,7 +85,9 @@ class LocalMember:
     # --- Used by peer streams ---
 
     def introduction(self) -> LocalNode:
-        """Return what this node reports about itself in a handshake and validates peers against."""
+        """Return this node's description (name, identity, cluster and so on) for peer handshakes.
+        It is sent to each peer, and the peer's own description is validated against it.
+        """
         config, manager = self._config, self._manager
         directory = manager.directory
         catalog = directory.catalog
@@ -192,7 +194,7 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        """Whether this node is responsible for creating the bootstrap record."""
+        """Whether this is the one initial node that creates a new cluster's bootstrap record."""
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
 

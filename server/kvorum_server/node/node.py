@@ -185,7 +185,9 @@ class Node:
         return opened, engine, manager
 
     def _close_engine(self, engine: RocksEngine) -> None:
-        """Close the engine without masking the error that is stopping the node."""
+        """Close the storage engine. If the node is already stopping because of an error, ignore a
+        StorageError from closing, so that the original error is reported.
+        """
         try:
             engine.close()
         except StorageError:
@@ -301,7 +303,7 @@ class Node:
         return self._audit.write
 
     def _write_audit_records(self, acts: Sequence[AuditRecord]) -> None:
-        """Write the audit records of a turn, if the audit log is enabled."""
+        """Write the records `acts` to the audit log, if it is enabled."""
         if self._audit is not None:
             for act in acts:
                 caller = self.core.clients.caller_of(act.connection)
@@ -436,7 +438,9 @@ class Node:
         return self._peers.node_using(serial)
 
     def _close_revoked(self) -> None:
-        """Close the connections of certificates that were revoked in this turn."""
+        """Close the client and peer connections that use a revoked certificate, if the list of
+        revoked certificates has changed since the last call.
+        """
         revoked = self.core.manager.access.revoked_certificates
         if revoked is not self._revoked:
             self._revoked = revoked

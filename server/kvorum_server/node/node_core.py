@@ -73,7 +73,7 @@ class Driver(Protocol):
         ...
 
     def flush(self, done: Callable[[], None]) -> None:
-        """Make the engine's current rows durable, then call `done`."""
+        """Write the storage engine's in-memory data durably to disk, then call `done`."""
         ...
 
     def dial(self, address: str) -> None:
@@ -208,7 +208,8 @@ class NodeCore:
         return effects
 
     def carry_out(self, effects: Effects) -> Iterator[str]:
-        """Send the messages and start the writes in `effects`, in the order that safety requires.
+        """Send the messages and start the disk writes in `effects`, in an order that is safe if the
+        node crashes between any two steps.
 
         Yield the name of each step before it runs, so that the simulator can crash the node there.
         """
@@ -240,7 +241,9 @@ class NodeCore:
             self._turn_soon()
 
     def _flush_if_it_fits(self) -> None:
-        """Start the requested flush, unless it must wait for disk space."""
+        """Start a pending flush of the storage engine, unless the disk has too little
+        free space.
+        """
         number = self._flush
         if number is not None and self.engine.can_flush(self._disk.free_bytes()):
             self._flush = None
@@ -291,7 +294,9 @@ class NodeCore:
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Return whether a task that runs once per `every` ticks is due in this periodic check."""
+        """Return whether the tick count has reached a multiple of `every` since the last periodic
+        check, so that work with that period should run now.
+        """
         return self._ticks // every != self._checked_at // every
 
     def _run_periodic_checks(self, now: float) -> None:

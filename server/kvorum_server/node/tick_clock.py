@@ -47,7 +47,7 @@ class TickClock:
         """Whether the last tick detected a stall."""
 
     def skip(self, ticks: int) -> None:
-        """Skip the next `ticks` ticks, starting at ``next_at``."""
+        """Plan to sleep through `ticks` timer ticks, starting with the one due at ``next_at``."""
         self._skipping = ticks
 
     @property
@@ -66,7 +66,9 @@ class TickClock:
         return passed
 
     def tick(self, now: float) -> bool:
-        """Record a tick and schedule the next one. Return False if the tick follows a stall."""
+        """Record a timer tick at `now` and schedule the next one. Return False if the tick is so
+        late that the process must have stalled, but never twice in a row.
+        """
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at
         self._lags.append((now, lag))

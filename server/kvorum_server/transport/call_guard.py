@@ -20,7 +20,7 @@ from kvorum_server.transport.status import Status
 
 
 class Anybody(enum.Enum):
-    """Access levels that do not require a user."""
+    """The access requirements of methods that can be called without logging in as a user."""
 
     AT_ALL = enum.auto()
     WITH_NODE_CERTIFICATE = enum.auto()
@@ -118,7 +118,9 @@ class CallGuard:
         return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str:
-        """Return why a user lacks a capability, without an audit line; empty if it has it."""
+        """Return an error message if the user `identity` lacks `capability`, otherwise an empty
+        string. Nothing is written to the audit log.
+        """
         permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
         return "" if error is None else error.message

@@ -24,7 +24,9 @@ class Transport(Protocol):
 
 
 class ServicerContext(Transport, Protocol):
-    """A ``TaskCall`` or a ``FramedCall``."""
+    """A handler's interface to its call, over gRPC (``TaskCall``) or kvorum's own frame protocol
+    (``FramedCall``).
+    """
 
     @property
     def caller(self) -> RemoteCaller:

@@ -49,7 +49,9 @@ class FramedCall:
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Run the callback that marks the call as accepted, on the first response only."""
+        """Report that the handler has accepted this call. Only the first invocation has
+        an effect.
+        """
         if self._answered is not None:
             answered, self._answered = self._answered, None
             answered()

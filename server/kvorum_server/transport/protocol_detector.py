@@ -113,7 +113,9 @@ class ProtocolDetector(asyncio.Protocol):
             )
 
     def _can_dispatch(self, opening: Opening) -> bool:
-        """Return whether the call can be started or rejected without more data."""
+        """Return whether enough bytes have arrived to start or reject the call whose first line is
+        `opening`. Starting it requires its complete first frame.
+        """
         first = self._first
         if not self._routes.has(opening.method) or self._connection.check_tls(opening.method):
             return True

@@ -21,7 +21,9 @@ Direct: TypeAlias = Stream | FramedCall | TaskCall
 
 
 class Wakeup:
-    """Writes outgoing data directly while the transport has space, or wakes the writer task."""
+    """Handles newly queued output of a stream: writes it directly while the transport's buffer has
+    space, and otherwise wakes the stream's writer task.
+    """
 
     __slots__ = ("_is_scheduled", "_loop", "_rest", "_stream", "_transport", "_waiting")
 
@@ -47,7 +49,9 @@ class Wakeup:
             self._loop.call_soon(self._write, self._waiting, self._transport)
 
     def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Write the queued items, and wake the task if the transport is full or the stream ends."""
+        """Write the stream's queued items to `transport`. If its buffer fills or the stream ends,
+        wake the writer task by completing the future `waiting`.
+        """
         self._is_scheduled = False
         if waiting.done():
             return

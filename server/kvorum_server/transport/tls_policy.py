@@ -77,6 +77,8 @@ class TlsPolicy:
         return ""
 
     def served(self, caller: RemoteCaller) -> None:
-        """Report the host of `caller` if it made an accepted plaintext call to a TLS node."""
+        """Note that a call of `caller` was accepted. If the call was plaintext although this node
+        has TLS configured, report the caller's host.
+        """
         if self.speaks_tls and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.note(caller.host)

@@ -73,9 +73,8 @@ class UnauthenticatedConnections:
         return self._evict()
 
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether `connection` can count as authenticated within the descriptor limit.
-
-        The limit for clients excludes the reserved file descriptors.
+        """Return whether `connection` can be marked as authenticated without exceeding the number
+        of file descriptors allowed for clients, which excludes the reserved ones.
         """
         return self._settled_files + connection.files <= self._client_files_max
 

@@ -43,7 +43,8 @@ class RequestBudget:
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
     def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
-        """Account for more memory, and evict calls if the budget is exceeded.
+        """Add `added_bytes` to the memory used by `request`, and abort calls as overloaded while
+        the total exceeds the budget.
 
         Slow requests are evicted first, so stalled clients cannot lock others out. If there are
         none, `request` itself is evicted, so that the others can complete.
@@ -95,12 +96,16 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Lower or raise the HTTP/2 limit, given the unsent bytes of frame protocol streams."""
+        """Recompute ``limit``, the number of unsent reply bytes allowed on all HTTP/2 connections.
+        It shrinks as `frame_bytes`, the unsent bytes on kvorum's own frame protocol, grows.
+        """
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 
     @property
     def is_full(self) -> bool:
-        """Whether large replies must wait."""
+        """Whether the unsent replies have reached their memory limit, so that large ones
+        must wait.
+        """
         return self.unsent_bytes >= self.limit
 
     @property
@@ -118,6 +123,8 @@ class ReplyBudget:
         return self.unsent_bytes < self.limit + reserve
 
     def is_within_share(self, connection_bytes: int) -> bool:
-        """Return whether a connection with `connection_bytes` unsent may queue another reply."""
+        """Return whether a connection that has `connection_bytes` unsent bytes is below its fair
+        share of the node's memory for replies, and may therefore queue another reply.
+        """
         share = self.limit // (self.backlogged_connections + 1)
         return connection_bytes < min(share, self._connection_bytes_max)

@@ -126,7 +126,9 @@ class Call:
         self._deliver()
 
     def pause_reading(self) -> None:
-        """Stop delivering messages, and stop returning the receive window to the client."""
+        """Stop passing request messages to the handler, and stop replenishing the HTTP/2 flow
+        control window, so that the client eventually stops sending.
+        """
         self._is_paused = True
 
     def resume_reading(self) -> None:
@@ -197,7 +199,7 @@ class Call:
 
     @property
     def is_incomplete(self) -> bool:
-        """Whether the client owes the rest of a message."""
+        """Whether the call is waiting for the client to send the rest of a request message."""
         if self.is_over or self._is_paused:
             return False
         return bool(self._buffer) if self.kind == STREAMING else not self.has_request
@@ -205,7 +207,8 @@ class Call:
     # --- Memory ---
 
     def account(self) -> None:
-        """Update the call's part of the request budget, which may evict it.
+        """Recompute how much memory this call's request uses, and charge it to the node's budget
+        for requests. If the budget is exceeded, this call may be aborted as overloaded.
 
         Once a service has received a request, the service's own limits apply instead.
         """
@@ -227,7 +230,9 @@ class Call:
                 self.evict()
 
     def pin(self, size: int) -> None:
-        """Count `size` more bytes, or fewer if negative, against the request budget."""
+        """Charge `size` more bytes (fewer if negative) to this call in the node's request
+        budget.
+        """
         self.pinned_bytes += size
         self.account()
 
@@ -306,7 +311,9 @@ class Call:
         self.finish_with(trailers if self._has_sent_headers else RESPONSE_HEADERS + trailers)
 
     def finish_with(self, headers: Headers) -> None:
-        """End the response with trailers, or with its only headers if none were sent."""
+        """End the response by sending `headers`: as trailers if the response headers were already
+        sent, otherwise as a headers-only response.
+        """
         if self.is_over:
             return
         engine = self._context.engine
@@ -322,7 +329,7 @@ class Call:
             return
 
     def fail(self, error: BadRequest) -> None:
-        """End the call with an error of this layer, and cancel its handler."""
+        """End the call with `error`, a protocol or limit violation, and cancel its handler."""
         handler = self.handler
         if self.kind != PLAIN:
             # After a message was delivered, the error must not claim that the call had no effect.
@@ -360,7 +367,9 @@ class Call:
                 handler.cancelled()
 
     def _end(self, queued_bytes: int) -> None:
-        """Detach the handler and release the memory of the request."""
+        """Mark the call as finished, detach its handler and release the memory of its request.
+        `queued_bytes` is the size of the final response data, which now counts as unsent.
+        """
         context = self._context
         self.is_over, self.handler, self._buffer = True, None, None
         context.unsent_responses += 1

@@ -147,7 +147,9 @@ class Http2Connection:
     # --- Output ---
 
     def data_to_send(self) -> bytes:
-        """Return the next bytes to write. More may follow if there are WRITE_BYTES_MAX."""
+        """Return the next bytes to write to the socket. If the result has at least WRITE_BYTES_MAX
+        bytes, more may be pending, so call this again.
+        """
         if self.is_broken:
             return b""
         try:
@@ -168,7 +170,8 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the shutdown PING and the resets of answered calls; return whether any were due.
+        """Queue the PING of a graceful shutdown, and RST_STREAM for calls whose response is
+        complete while the client is still sending. Return whether either kind of frame was pending.
 
         They are queued late because the HTTP/2 engine would otherwise send them before the GOAWAY
         or the response that they must follow.

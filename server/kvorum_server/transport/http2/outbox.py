@@ -39,7 +39,9 @@ class Outbox:
         self._stalled_bytes = 0
 
     def added(self, size: int) -> None:
-        """Record that `size` bytes were queued in the engine, and request a flush."""
+        """Record that `size` bytes were queued for sending on this connection, and
+        request a flush.
+        """
         self.unsent_bytes += size
         self._budget.unsent_bytes += size
         if not self.is_flush_due:
@@ -47,7 +49,9 @@ class Outbox:
             self._wake()
 
     def flushed(self, unsent_bytes: int) -> None:
-        """Record how much is still unsent after a flush."""
+        """Record that the connection still has `unsent_bytes` bytes to send after a
+        socket write.
+        """
         self._budget.unsent_bytes += unsent_bytes - self.unsent_bytes
         self.unsent_bytes = unsent_bytes
         if self._is_backlogged != (unsent_bytes > 0):
@@ -62,7 +66,9 @@ class Outbox:
         )
 
     def has_headroom(self) -> bool:
-        """Return whether a small response may overtake the streams that use up the share."""
+        """Return whether a small response may still be queued when streaming calls have used up
+        this connection's share of the memory for replies. Up to twice that share is allowed.
+        """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
 
@@ -71,12 +77,16 @@ class Outbox:
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
 
     def wait(self, stream_id: int, size: int) -> None:
-        """Make :meth:`take_writable` return the stream when it may queue `size` bytes."""
+        """Register stream `stream_id` as waiting to send `size` bytes. :meth:`take_writable`
+        returns it once the connection has capacity for them.
+        """
         self._waiting[stream_id] = size
         self.added(0)
 
     def take_writable(self) -> list[int]:
-        """Return as many of the waiting streams as the connection has capacity for."""
+        """Return the ids of the streams that were waiting for send capacity and now have it, and
+        remove them from the waiting list.
+        """
         if not self._waiting:
             return []
         writable: list[int] = []
@@ -122,7 +132,9 @@ class Outbox:
             self._waiting.pop(stream_id, None)
 
     def find_stalled(self, stream_ids: Iterable[int], checks: int) -> list[int]:
-        """Update the stalled streams, and return those found unread more than `checks` times."""
+        """Check which of `stream_ids` have unsent data that their client is not reading. Return
+        those that have been in this state for more than `checks` consecutive calls of this method.
+        """
         before, self._unread_checks, self._stalled = self._unread_checks, {}, {}
         if self._engine.queued_body_size():
             for stream_id in stream_ids:
@@ -135,7 +147,9 @@ class Outbox:
         return [stream_id for stream_id, count in self._unread_checks.items() if count > checks]
 
     def is_sent(self, stream_id: int) -> bool:
-        """Return whether a drained engine has sent the whole response of a finished call."""
+        """Return whether the whole response of the finished call on `stream_id` has been sent. The
+        result is valid only after all pending output was taken from the HTTP/2 engine.
+        """
         # Even after the last byte of the body, the engine needs an open window to send trailers.
         is_open = self._engine.remote_window_size > 0 and not self._is_window_closed(stream_id)
         return is_open and not self._engine.queued_body_size(stream_id)

@@ -92,7 +92,9 @@ class Router:
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
-        """Discard the cached authorizations if `version` has changed."""
+        """Discard the cached authorizations if `version`, which identifies the current state of the
+        users and their permissions, differs from that of the last call.
+        """
         if version != self._accounts_version:
             self._accounts_version = version
             self._authorizations.clear()

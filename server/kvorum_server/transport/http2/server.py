@@ -171,7 +171,9 @@ class Http2Protocol(asyncio.Protocol):
         self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Write the pending output until the transport is full."""
+        """Write pending HTTP/2 output until none is left or the transport's write buffer
+        is full.
+        """
         http2, transport = self.http2, self._transport
         http2.outbox.is_flush_due = False
         if self._linger is not None or transport.is_closing():
