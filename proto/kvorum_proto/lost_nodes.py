@@ -27,5 +27,7 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
 
 
 def forget_lost_nodes(data: Path) -> None:
-    """Delete the list of excluded nodes after it was processed, so that names can be reused."""
+    """Delete the file in the data directory `data` that lists the nodes excluded by a recovery.
+    Call this once the list has been processed, so that their names can be reused.
+    """
     (data / FILE).unlink(missing_ok=True)

@@ -130,7 +130,8 @@ def report_lines(report: Report) -> list[str]:
 
 
 def _grouped(number: float) -> str:
-    """
+    """Format `number` as an integer with thousands separators.
+
     >>> _grouped(28123.4)
     '28,123'
     """

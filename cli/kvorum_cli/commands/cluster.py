@@ -172,7 +172,9 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
-    """Poll and yield the status of all nodes, even after the given endpoints have been removed."""
+    """Yield the status of all nodes at regular intervals. Members found in one poll are queried in
+    the next, so polling continues even if the configured endpoints leave the cluster.
+    """
     members: list[PeerStatus] = []
     while True:
         views = await query_nodes(client, chosen, members)
@@ -247,7 +249,7 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
 
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:
-    """Compact each group's history to its last `keep` revisions.
+    """Discard all but the last `keep` revisions of history in each of the Raft `groups`.
 
     Return the oldest remaining revision of each group that had at least `keep` revisions.
     """

@@ -187,7 +187,8 @@ def _json_lease(lease: LeaseInfo) -> dict[str, object]:
 
 
 def _keys(count: int) -> str:
-    """
+    """Format `count` followed by "key" or "keys".
+
     >>> _keys(1), _keys(2)
     ('1 key', '2 keys')
     """

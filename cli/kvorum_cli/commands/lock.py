@@ -116,7 +116,9 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
 
 
 async def _holder(lock: Lock) -> str:
-    """Return the holder's description, or a placeholder if it has released the lock or set none."""
+    """Return the text that the holder of `lock` stored with it, or "another client" if the lock is
+    now free or has no such text.
+    """
     holder = await lock.holder()
     return escape(holder.value) if holder is not None and holder.value else "another client"
 

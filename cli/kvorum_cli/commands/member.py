@@ -395,7 +395,7 @@ def _print_start_command(
 
 
 def remaining_to_join(membership: Membership, name: str) -> str:
-    """Describe what remains until the node is a member of all its groups; "" if nothing."""
+    """Describe the steps left until the node `name` has joined; return "" if there are none."""
     if any(one.name == name for one in membership.expected):
         return f"{name} to be started"
     return remaining_to_converge(membership)

@@ -189,7 +189,9 @@ def _run(
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
-    """Convert a subprocess failure to a `Stop` error; unexpected output is reported as a bug."""
+    """Return the `Stop` error for a ``kvorum-server restore`` process that exited with `code` and
+    printed `stderr_text`. An unexpected exit code or output is reported as a bug.
+    """
     line = stderr_text.strip().removeprefix("kvorum-server: ")
     if code == USAGE_CODE:
         return Stop(Exit.USAGE, line)

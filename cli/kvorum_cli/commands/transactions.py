@@ -142,7 +142,9 @@ def conclusion(outcome: str, info: TransactionInfo | None) -> str:
 
 
 def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo | None:
-    """Return the transaction with this ID prefix, or None. Raise Stop if it is ambiguous."""
+    """Return the transaction in `found` whose ID starts with `beginning`, or None if there is none.
+    Raise Stop if several match.
+    """
     matching = [one for one in found if one.id.startswith(beginning)]
     if len(matching) > 1:
         raise Stop(

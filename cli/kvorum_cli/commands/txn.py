@@ -117,7 +117,9 @@ def text_of(data: bytes, name: str) -> str:
 
 
 async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
-    """Apply a txn, falling back to a transaction if it spans partitions or exceeds a limit."""
+    """Run `program` as one atomic single-partition request (a txn). If it spans partitions or
+    exceeds a limit, run it as a multi-request transaction instead.
+    """
     try:
         return await client.txn(when=program.when, then=program.then, otherwise=program.otherwise)
     except SeveralPartitions:
@@ -137,7 +139,9 @@ def operations_that_ran(program: Txn, result: TxnResult) -> Sequence[Operation]:
 
 
 def result_lines(program: Txn, result: TxnResult) -> Iterator[str]:
-    """Yield the text output: the branch, then one or more lines per operation."""
+    """Yield the lines that report `result`: first whether the ``then`` or the ``else`` branch of
+    `program` ran, followed by one or more lines per operation.
+    """
     branch = "then" if result.succeeded else "else"
     yield f"{branch}, {f'revision {result.revision}' if result.revision else 'as a transaction'}"
     for operation, answer in zip(operations_that_ran(program, result), result.results, strict=True):

@@ -40,7 +40,8 @@ SPREAD = "the keys are in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
-    """Run a txn as a transaction; return a result like ``AsyncClient.txn``, with revisions of 0.
+    """Run the conditions and operations of `program` in a transaction that may span partitions.
+    Return the same result as ``AsyncClient.txn``, except that all revisions are 0.
 
     `reason` explains why a plain txn failed; it is used in error messages.
     """
@@ -77,7 +78,8 @@ def check_operation(operation: Operation, reason: str) -> None:
 
 
 def holds(compare: Compare, item: Item | None) -> bool:
-    """Evaluate a condition the same way as the server.
+    """Return whether `item` (None for a missing key) meets the condition `compare`, using the same
+    rules as the server.
 
     >>> from kvorum import AsyncClient
     >>> item = Item(b"a", b"5", 2, 7, 3)

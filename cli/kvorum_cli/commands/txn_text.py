@@ -71,12 +71,12 @@ class Word:
 
     @property
     def keyword(self) -> str:
-        """The word as a keyword, or "" if it was quoted."""
+        """The word's text, or "" if it was quoted, because a quoted word is never a keyword."""
         return "" if self.quoted else self.text
 
     @property
     def data(self) -> bytes:
-        """The word as a key or value."""
+        """The word's text as bytes, for use as a key or value."""
         return self.text.encode(errors="surrogateescape")
 
 

@@ -152,7 +152,8 @@ async def run_for(
     *,
     previous: bool,
 ) -> None:
-    """Run `command` for one event. If it fails, raise Stop with the position to resume from.
+    """Run `command` for one watch `event`. If it fails, raise Stop with a message that gives the
+    ``--from`` value with which to resume the watch.
 
     `cluster` contains the environment variables that locate the cluster.
     """

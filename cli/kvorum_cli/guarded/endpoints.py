@@ -21,7 +21,9 @@ T = TypeVar("T")
 
 
 class ClusterEndpoints:
-    """The configured endpoints and the most recently discovered members."""
+    """The addresses at which the cluster can be reached: the configured endpoints, and the member
+    addresses most recently reported by the cluster.
+    """
 
     def __init__(self, chosen: Settings) -> None:
         self._chosen = chosen
@@ -56,7 +58,9 @@ class ClusterEndpoints:
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Store the member addresses that `client` knows. Wait only if it has never connected."""
+        """Store the addresses of the cluster members, as known to `client`. This waits for the
+        cluster only if `client` has never connected.
+        """
         self.learn(one for part in await client.partitions() for one in part.replicas)
 
     @asynccontextmanager
@@ -86,7 +90,9 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter `taking`, which acquires a lock or job, then update the stored member addresses."""
+        """Enter the context manager `taking`, which acquires a lock or a job. Then store the
+        current addresses of the cluster members, and yield the acquired object.
+        """
         async with self.following(client), taking as held:
             await self.refresh(client)
             yield held

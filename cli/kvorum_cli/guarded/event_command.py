@@ -26,7 +26,8 @@ POLL_SECONDS = 0.05
 
 
 class EventCommand:
-    """A command that runs repeatedly. Signals are handled inside its ``with`` block.
+    """Runs a user's command once per watch event. While its ``with`` block is active, it handles
+    the termination signals that this process receives.
 
     The handlers stay installed between runs. Otherwise a signal that arrives just as a command
     exits would be lost.
@@ -75,7 +76,9 @@ class EventCommand:
         return process.returncode
 
     async def _wait_for(self, waiting: Coroutine[Any, Any, object]) -> None:
-        """Await `waiting` and defer cancellation, so that signals still reach the command."""
+        """Await the coroutine `waiting` to its end. A cancellation is only recorded for later, so
+        that this process keeps forwarding signals to the running command.
+        """
         task = asyncio.create_task(waiting)
         while not task.done():
             try:
@@ -91,7 +94,7 @@ class EventCommand:
             self._pass_on(number)
 
     def _end_by(self, number: int) -> None:
-        """Restore the previous handlers and raise the signal in this process."""
+        """Restore the original signal handlers, then send signal `number` to this process."""
         self._stack.close()
         signal.raise_signal(number)
 

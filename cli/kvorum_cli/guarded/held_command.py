@@ -46,7 +46,9 @@ DRIFT_SHARE = 0.001
 
 
 class Schedule(NamedTuple):
-    """When the command gets SIGTERM and SIGKILL, in seconds remaining on the lease."""
+    """When to stop a command whose lease is not being renewed. It gets SIGTERM when
+    ``terminate_at`` seconds of the lease remain, and SIGKILL when ``kill_at`` seconds remain.
+    """
 
     terminate_at: float
     kill_at: float
@@ -63,7 +65,9 @@ class Schedule(NamedTuple):
         )
 
     def pause(self, remaining: float) -> float:
-        """Return the seconds until the lease is checked again, or 0 if it is time for SIGTERM."""
+        """Return how many seconds to sleep before checking a lease that has `remaining` seconds
+        left, or 0 if the command must get SIGTERM now.
+        """
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
 
@@ -76,7 +80,7 @@ class Held(Protocol):
 
     @property
     def remaining(self) -> float:
-        """The number of seconds for which the resource is guaranteed to be held."""
+        """The number of seconds for which the lock, leadership or job is guaranteed to be held."""
 
 
 H = TypeVar("H", bound=Held)
@@ -126,7 +130,9 @@ async def run_while_held(
 
 
 class HeldCommand:
-    """A command that runs while a resource is held. No process outlives the ``async with``."""
+    """A child process that may run only while a lock, leadership or job is held. It and its
+    descendants are terminated when the ``async with`` block ends.
+    """
 
     def __init__(
         self, command: Sequence[str], name: str, ttl: float, stdin: BinaryIO | None
@@ -194,7 +200,9 @@ class HeldCommand:
             raise Stop(Exit.LOST)
 
     async def _until_lost(self, held: Held) -> str:
-        """Extend the watchdog's deadline while the resource is held; return why it was lost."""
+        """Keep postponing the time at which the watchdog process kills the command, until `held` is
+        lost or about to expire. Then return the reason, as a phrase for an error message.
+        """
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)
             with suppress(TimeoutError):
@@ -204,7 +212,9 @@ class HeldCommand:
         return "was lost" if held.lost.is_set() else "could not be renewed"
 
     def _allow(self, seconds: float) -> None:
-        """Send the watchdog a new deadline, given the `seconds` remaining on the lease."""
+        """Send the watchdog process a new time at which to kill the command: shortly before the
+        lease expires, which is in `seconds` seconds.
+        """
         until = watchdog.now() + seconds - self._schedule.kill_at
         assert self._watchdog.stdin is not None, "it was started with a pipe"
         try:
@@ -243,7 +253,9 @@ class HeldCommand:
 
 
 def find_program(name: str) -> str:
-    """Return the path of a program. Raise Stop if there is none, before waiting for a lock."""
+    """Return the path of the executable `name`, or raise Stop if it is missing or cannot be run.
+    Call this before waiting for a lock, so that a mistyped command fails immediately.
+    """
     path = shutil.which(name)
     if path is not None:
         return path

@@ -52,7 +52,9 @@ class Terminal:
             return False
 
     def lend_all(self, group: int) -> None:
-        """Move `group` to the foreground if all standard streams are terminals."""
+        """Make process group `group` the terminal's foreground group, but only if standard input,
+        output and error are all terminals.
+        """
         if all(map(os.isatty, STANDARD_STREAMS)):
             self.lend(group)
 
@@ -61,7 +63,9 @@ class Terminal:
         return self._give(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
-        """Reclaim the terminal if `group` is in the foreground. Return whether it was."""
+        """If process group `group` is in the terminal's foreground, move this process's group there
+        instead and return True. Otherwise return False.
+        """
         return self._give(group, os.getpgrp())
 
     def _give(self, owner: int, group: int) -> bool:
@@ -72,7 +76,7 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Handle a command that was stopped by signal `number`.
+        """React to the suspension of the child process group `group` by signal `number`.
 
         If the command needs the terminal, move it to the foreground and resume it. Otherwise print
         `note` and suspend this process group too, so that the shell sees the job as stopped. If

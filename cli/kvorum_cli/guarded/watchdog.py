@@ -46,7 +46,9 @@ def new_marker() -> str:
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """Enforce the deadlines from `pipe` on a process group, and return the exit code."""
+    """Terminate process group `group` when the latest deadline read from `pipe` passes, or when the
+    pipe closes. Return the watchdog's exit code: OVERDUE if the deadline passed, else 0.
+    """
     until = math.inf
     while read := _next(pipe, until):
         (until,) = DEADLINE.unpack(read[-DEADLINE.size :])
@@ -56,7 +58,9 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Read the next deadlines from the pipe. Return b"" after `until` or if the pipe is closed."""
+    """Wait for data on `pipe` and return it: one or more encoded deadlines. Return b"" if the time
+    `until` passes first or the pipe is closed.
+    """
     while True:
         left = max(0.0, until - now())
         # Keep each wait short, because select does not count time spent in system suspend.
@@ -68,7 +72,9 @@ def _next(pipe: int, until: float) -> bytes:
 
 
 def end(leader: int, marker: str, until: float) -> None:
-    """Terminate a process group and its descendants: SIGTERM if time remains, then SIGKILL."""
+    """Terminate the process group of `leader` and its descendants. Send SIGTERM first unless the
+    deadline `until` has passed, and SIGKILL after a grace period that ends no later than that.
+    """
     deadline = min(until, now() + GRACE_SECONDS)
     groups = groups_below(leader, marker)
     if now() < deadline:

@@ -290,7 +290,8 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Extend the manifest to `nodes` nodes, and start the `newcomers` that are not running.
+        """Grow the local cluster to a total of `nodes` nodes, and start those of `newcomers` that
+        are not running yet.
 
         Raise Stop on failure.
         """
@@ -309,7 +310,8 @@ class LocalCluster:
         self._save()
 
     def exclude_lost_nodes(self) -> list[str]:
-        """Drop the nodes that a recovery excluded, and return their names.
+        """Remove from this local cluster the nodes that were declared lost when it was recovered
+        from a loss of quorum, and return their names.
 
         Raise Stop if one of them is still running.
         """
@@ -505,7 +507,9 @@ class LocalCluster:
             return False
 
     def _has_data(self) -> bool:
-        """Return whether any node has data or is running, so that the options cannot change."""
+        """Return whether any node has a data directory or is running. If so, the options that the
+        cluster was created with can no longer be changed.
+        """
         has_data = any((self.directory / node.name).exists() for node in self.manifest.nodes)
         return has_data or bool(self.running())
 

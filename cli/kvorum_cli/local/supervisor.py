@@ -109,7 +109,7 @@ async def run_detached(
     settings: Settings,
     directory_lock: ExitStack,
 ) -> None:
-    """Start the `missing` nodes and return when the whole cluster is serving.
+    """Start the nodes in `missing` in the background, and return once the whole cluster serves.
 
     If no node serves, or a termination signal arrives first, stop these nodes and raise Stop. If
     only some nodes fail, leave the others running and raise Stop. `directory_lock` is released once

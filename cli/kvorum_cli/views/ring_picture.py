@@ -107,7 +107,9 @@ def _point(angle: float, radius: float) -> tuple[float, float]:
 
 
 def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> str:
-    """Return a ring segment whose gaps have the same width at every radius."""
+    """Return the SVG path of a ring segment between the angles `begin` and `end`. The gaps to the
+    neighbouring segments have the same width at every radius.
+    """
     gap = min(GAP, (end - begin) / 4) * RADIUS / 2
     outer, inner = gap / radius, gap / (radius - width)
     a, b = _point(begin + outer, radius), _point(end - outer, radius)
@@ -124,7 +126,9 @@ def _arc(kind: str, begin: float, end: float, radius: float, width: float) -> st
 
 
 def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
-    """Yield one row per node, with a bar for its replicas and a darker one for its leaderships."""
+    """Yield the SVG elements of one row per node. Each row has a bar for the node's number of
+    replicas, and a darker bar for the number of partitions that it leads.
+    """
     left = NODES_LEFT
     yield text(left, 56, "Replicas by node", size=20, weight=700)
     legend = "outer ring: leaders; inner rings: other replicas"

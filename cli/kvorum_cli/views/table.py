@@ -242,7 +242,9 @@ def print_renderables(target: Console, *parts: RenderableType) -> None:
 
 
 def side_by_side(target: Console, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> Table:
-    """Build a table from rows, split into side-by-side parts if it is long and they fit."""
+    """Return a table of `rows`. A long table is split into parts that are shown side by side, if
+    `target` is a terminal that is wide enough.
+    """
     whole = _filled(columns, rows)
     if not target.is_terminal or len(rows) <= LONG_TABLE_ROWS:
         return whole

@@ -103,7 +103,9 @@ def node_host(name: str) -> str:
 
 
 def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPattern] = ()) -> Names:
-    """Return the names in the result of ``getpeercert()``; the first matching pattern wins.
+    """Return the node name or user name in `certificate`, a result of ``getpeercert()``. A user
+    name comes from the first of `patterns` that matches a subject alternative name, or else from
+    the common name.
 
     >>> names_in({"subjectAltName": (("DNS", "db1"), ("DNS", "n1.node.kvorum.internal"))})
     Names(node='n1', user='')

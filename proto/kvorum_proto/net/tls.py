@@ -85,7 +85,7 @@ class _Loaded:
 
 
 class Tls:
-    """The contexts for both ends of a connection, reloaded when the files change.
+    """Holds the client and server ``SSLContext``, and reloads them when the PEM files change.
 
     If changed files are invalid, the previous contexts stay in use and ``warn`` is called once.
     """
@@ -174,7 +174,9 @@ class _ServerObject(ssl.SSLObject):
     _refusal: ssl.SSLCertVerificationError | None = None
 
     def do_handshake(self) -> None:
-        """Defer a certificate error until the next call, so that the alert is sent first."""
+        """Continue the TLS handshake. If the peer's certificate is invalid, raise the error only on
+        the next call, so that the TLS alert is sent to the peer first.
+        """
         if self._refusal is not None:
             raise self._refusal
         try:

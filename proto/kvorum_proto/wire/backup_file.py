@@ -121,7 +121,9 @@ class BackupLease(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeasesBlock:
-    """A block of leases of the preceding GROUP block. `offset` is the payload's file position."""
+    """A block of a backup file that holds leases of the Raft group named by the preceding GROUP
+    block. `offset` is the position of `payload` in the file.
+    """
 
     name: str
     offset: int
@@ -237,7 +239,9 @@ class BackupWriter:
         self.size_bytes = 0
 
     def begin(self, header: BackupHeader) -> None:
-        """Write the preamble and the header. Call this first, and only once."""
+        """Write the file's magic bytes, format version and `header`. Call this first, and only
+        once.
+        """
         assert not self.size_bytes, "a file begins once"
         preamble = PREAMBLE.pack(MAGIC, FORMAT)
         self._digest = checksum_of(preamble)
@@ -252,14 +256,18 @@ class BackupWriter:
         self._block(BlockKind.GROUP, 0, _encoded(group))
 
     def leases(self, count: int, payload: bytes) -> None:
-        """Write `count` encoded leases, continuing in ID order."""
+        """Write `payload`, which holds `count` encoded leases, as a block of the current group.
+        Successive calls must supply the leases in ID order.
+        """
         assert self._counts, "leases belong to a group"
         assert not self._counts[-1].items, "leases come before items"
         self._counts[-1].leases += count
         self._block(BlockKind.LEASES, count, payload)
 
     def items(self, count: int, payload: bytes) -> None:
-        """Write `count` encoded items, continuing in key order."""
+        """Write `payload`, which holds `count` encoded items, as a block of the current group.
+        Successive calls must supply the items in key order.
+        """
         assert self._counts, "items belong to a group"
         counts = self._counts[-1]
         counts.items += count

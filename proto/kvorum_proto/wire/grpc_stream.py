@@ -144,7 +144,9 @@ async def _open(
 
 
 async def _explain(address: str, tls: Tls | None, server_name: str) -> None:
-    """Raise StreamBroken if TLS caused the connection failure, which gRPC does not report."""
+    """Probe `address` after a failed connection attempt, and raise StreamBroken if the cause is a
+    TLS problem. gRPC itself does not report that cause.
+    """
     if tls is not None:
         await names_at(address, tls, server_name)
     elif await speaks_tls(address):

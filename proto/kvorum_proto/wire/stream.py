@@ -309,7 +309,9 @@ class Stream(asyncio.Protocol):
             self._transport.close()
 
     def _consume_preamble(self) -> bool:
-        """Consume the node's preamble and return whether it is complete. Abort if it is wrong."""
+        """Remove the fixed bytes that a node sends first from the receive buffer, and return
+        whether all of them have arrived. Abort the connection if the server sent something else.
+        """
         preamble, received = self._preamble, self._received
         if received.startswith(TLS_RECORDS):
             self._break(TLS_REQUIRED)

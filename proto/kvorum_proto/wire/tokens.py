@@ -60,7 +60,7 @@ class TokenRange:
         return cls(number * width, last)
 
     def holds(self, key: bytes) -> bool:
-        """Return whether the key's token is in this range."""
+        """Return whether the hash (token) of `key` is in this range."""
         return self.first <= token_of(key) <= self.last
 
 

@@ -12,7 +12,9 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the prefix of a transaction's `number`, which is the id of its key reservation."""
+    """Return the ticket of a transaction: the first TICKET_BYTES bytes of its ID `number`. The
+    ticket identifies the transaction's reservation of keys.
+    """
     return number[:TICKET_BYTES]
 
 
