@@ -13,7 +13,8 @@ def is_compiled() -> bool:
 
 
 def compilation_warning(compiled: bool | None = None) -> str | None:
-    """Return a warning with the remedy if the core is interpreted, else None.
+    """Return a warning with a remedy if the server's core modules run as plain Python, or None if
+    they are compiled to C extensions. `compiled` overrides the detection.
 
     >>> compilation_warning(compiled=True) is None
     True

@@ -82,7 +82,8 @@ class Queried:
 
 @dataclass(frozen=True, slots=True)
 class WatchesRequested:
-    """A client's requests to create watches, cancel watches or report progress in some groups.
+    """A client has asked to create watches, to cancel watches, or to get a watch progress
+    notification from each of the groups in ``progress``.
 
     Watch ids increase within a connection.
     """
@@ -242,7 +243,8 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """Metrics for completed requests that have the same operation and arrived together.
+    """Latency metrics for a batch of completed requests. All requests in the batch have the same
+    operation and arrival time.
 
     Timestamps are in seconds on the node's monotonic clock; 0 = not applicable.
     """

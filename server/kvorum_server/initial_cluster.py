@@ -61,7 +61,7 @@ class InitialCluster:
 
     @property
     def hash(self) -> bytes:
-        """BLAKE2b of the canonical text, 16 bytes."""
+        """The 16-byte BLAKE2b hash of the member list, formatted as ``name=address,...``."""
         return hashlib.blake2b(self.text.encode(), digest_size=HASH_BYTES).digest()
 
     @property

@@ -63,7 +63,9 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A request that the leader should send to another group, and how to handle the response."""
+    """A command that this group's leader should send to another group, with a callback that turns
+    the response into a follow-up command for this group.
+    """
 
     name: bytes
     """Identifies the request, so that it is not sent again while in flight."""
@@ -97,7 +99,8 @@ class StateMachine(Protocol):
     """Total keys visited by range operations of commands, as a measure of their extra cost."""
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return an error if `submission` must not enter the log, else None.
+        """Validate the command `submission` before it is appended to the replicated log. Return the
+        error to reject it with, or None to accept it.
 
         Checks limits, key range, nesting and unknown oneof cases. The result depends only on the
         submission, the feature level and Config. The caller checks for unknown *fields*, once per
@@ -106,7 +109,8 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` whose keys an earlier request is waiting for.
+        """Return the indexes of the commands in `submissions` that must wait, because they use a
+        key that an earlier, blocked request should get first.
 
         The result depends on the leader's memory, so ``apply`` must never use it.
         """
@@ -138,7 +142,8 @@ class StateMachine(Protocol):
         ...
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the upkeep commands that are due at ``log_time`` (ms), at most one of each kind.
+        """Return the maintenance commands that are due at `log_time` (the cluster's clock, in
+        milliseconds), at most one of each kind.
 
         The leader proposes them. Examples are automatic compaction and lease expiry.
         """

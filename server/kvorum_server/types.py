@@ -126,7 +126,9 @@ class Configuration:
         *,
         write_quorum: int = 0,
     ) -> "Configuration":
-        """Return a group's first configuration: replicas 1..n on these nodes, voters first."""
+        """Return a group's initial membership, with one replica on each node in `voters` and
+        `learners`. Replica ids are assigned from 1 in that order.
+        """
         members = tuple(
             Member(number, identity) for number, identity in enumerate(voters + learners, 1)
         )
@@ -163,7 +165,8 @@ class Configuration:
         return max(replicas, default=None)
 
     def has_lost(self, replica: ReplicaId) -> bool:
-        """Return whether `replica` was removed. Removal is permanent, as ids are not reused.
+        """Return whether the replica id `replica` once belonged to the group and has been removed.
+        Removal is permanent, because ids are not reused.
 
         >>> Configuration((1, 3), (), (), (Member(1, 11), Member(3, 33)), 4).has_lost(2)
         True
@@ -207,7 +210,9 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """Describes a snapshot: the state after entry (``index``, ``term``) at log time ``stamp``."""
+    """The metadata of a snapshot: the ``index``, ``term`` and timestamp (``stamp``) of the last log
+    entry that it includes, and the group's membership at that entry.
+    """
 
     index: int
     term: int
@@ -352,7 +357,9 @@ class AppendResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReadRound:
-    """Identifies one of a leader's read-index rounds. It is unique even across restarts."""
+    """Identifies one round of heartbeats with which a leader confirms its leadership for
+    linearizable reads (Raft's ReadIndex). It is unique even across restarts.
+    """
 
     boot: int = 0
     counter: int = 0
@@ -444,7 +451,9 @@ class LeaderStepDown:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A snapshot chunk. Rows omit their space prefix; the checksum covers all chunks so far."""
+    """One part of a snapshot that a leader sends to a follower. The keys in ``rows`` omit the
+    replica's storage key prefix. ``checksum`` covers this chunk and all earlier ones.
+    """
 
     term: int
     transfer: int
@@ -457,7 +466,10 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotResponse:
-    """Requests chunk ``next_number`` of ``transfer``, or rejects the whole transfer."""
+    """A follower's response to a SnapshotChunk. It requests the chunk ``next_number`` of the
+    snapshot transfer with the id ``transfer`` or, if ``refused`` is set, rejects the whole
+    transfer.
+    """
 
     term: int
     transfer: int
@@ -482,7 +494,9 @@ class StateHash:
 
 @dataclass(frozen=True, slots=True)
 class StateDamage:
-    """Reports the majority's state hash at ``index``. A receiver with another hash is corrupt."""
+    """Notifies a replica of the state hash that a majority of its group computed at the log entry
+    ``index``. If the receiver computed a different hash, its state is corrupt.
+    """
 
     term: int
     index: int

@@ -102,7 +102,7 @@ class AccountTable:
 
     @property
     def administrators(self) -> int:
-        """The number of users with the capability ``users``."""
+        """The number of users that may manage users and roles (the ``users`` capability)."""
         return len(_administrators(self.users.values(), self.roles))
 
     def roles_of(self, user: User) -> list[Role]:
@@ -334,7 +334,7 @@ def _merge_grants(
 
 
 def _administrators(users: Iterable[User], roles: dict[str, Role]) -> list[User]:
-    """Return the users with the capability ``users``."""
+    """Return the users that may manage users and roles (the ``users`` capability)."""
     managing = {role.name for role in roles.values() if "users" in role.capabilities}
     return [user for user in users if managing.intersection(user.roles)]
 

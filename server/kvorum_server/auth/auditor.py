@@ -89,7 +89,9 @@ class Auditor:
         submissions: Iterable[Submission],
         results: Iterable[bytes],
     ) -> None:
-        """Record the audited commands among `submissions`, with their results."""
+        """Create an audit record for each completed command in `submissions` that must be audited.
+        `results` has the encoded Result of each command.
+        """
         if not self.is_on:
             return
         for submission, encoded in zip(submissions, results, strict=True):
@@ -113,7 +115,9 @@ class Auditor:
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
-        """Return whether a command is audited or, without `result`, whether it might be."""
+        """Return whether the command `submission` belongs in the audit log. If its `result` is not
+        given, return whether any result could make it belong there.
+        """
         if submission.HasField("compact"):
             return True
         if not self._prefixes:
@@ -145,7 +149,8 @@ def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
 
 
 def _recipe_of(key: bytes, end: bytes) -> str:
-    """Return the kind and name of the lock, queue or similar stored at `key`, or ``""``.
+    """Return the kind and name of the coordination recipe (a lock, a queue and so on) that owns the
+    key range from `key` to `end`. Return ``""`` if no single recipe owns it.
 
     >>> _recipe_of(b"\\x00lock\\x00{nightly}\\x001", b""), _recipe_of(b"nightly", b"")
     ('lock nightly', '')
@@ -194,7 +199,8 @@ def described(
     result: Result | None = None,
     prefixes: tuple[bytes, ...] = (),
 ) -> tuple[str, dict[str, object]]:
-    """Return the name and audit details of a request. Keys under `prefixes` are listed first.
+    """Return the operation name of `request` and its fields for the audit log. Where several
+    written keys are listed, those under the audited key `prefixes` come first.
 
     >>> from kvorum_proto.command_pb2 import AddUser, PasswordHash, Put
     >>> described(Submission(put=Put(key=b"a", value=b"secret")))
@@ -221,7 +227,9 @@ def described(
 
 
 def _transaction_details(step: Submission, result: Result | None) -> dict[str, object]:
-    """Return the transaction id in client notation, and the decision if `result` has one."""
+    """Return the audit log fields for `step`, a transaction's prepare or decide command: the
+    transaction id as clients print it and, if `result` has it, the commit or abort decision.
+    """
     identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
     about: dict[str, object] = {"transaction": shorten(text_of(identity))}
     if result is not None and result.decide.outcome in (COMMITTED, ABORTED):

@@ -52,7 +52,8 @@ class Authorizer:
         self._keys_of_lease = keys_of_lease
 
     def mask_forbidden_leases(self, submission: Submission) -> bool:
-        """In a keep-alive, set each lease id that the user may not renew to 0.
+        """In the lease keep-alive command `submission`, replace each lease id that the user may not
+        renew with 0, so that only the other leases are renewed.
 
         Return whether any id was changed.
         """
@@ -75,7 +76,8 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Attach this user's session or lease limit to a command that may create one.
+        """Write the user's maximum number of sessions or leases into `submission`, if that command
+        may create a session or lease. Limits that the client has set are removed.
 
         Return whether the command was changed.
         """
@@ -93,7 +95,8 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove a read-only user's placeholder session from a command; return whether it had one.
+        """Clear the session fields of `submission` if its user is read-only and it has the
+        placeholder session id that such users get. Return whether the fields were cleared.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.
@@ -104,9 +107,8 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Return the encoded reply if a read-only user opens a session; otherwise None.
-
-        The reply contains a placeholder session id, because such a user needs no stored session.
+        """If `submission` opens a session for a read-only user, return an encoded reply with a
+        placeholder session id, because such a user needs no stored session. Otherwise return None.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None

@@ -212,7 +212,9 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
-    """Check the reads and writes of a transaction in one partition."""
+    """Return an error if `permissions` do not allow every read and write in `part`, else None.
+    `part` holds a transaction's operations on one partition.
+    """
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial
     for read in part.reads:

@@ -93,7 +93,9 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
 
 
 def _end_of(grant: Grant) -> bytes:
-    """Return the exclusive upper bound of a grant, or empty bytes if it is unbounded."""
+    """Return the exclusive end of the key range that `grant` gives access to, or empty bytes if the
+    range has no end.
+    """
     if not grant.range_end:
         return grant.key + b"\x00"
     return b"" if grant.range_end == TO_THE_END else grant.range_end

@@ -16,7 +16,10 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the key and range_end on which the user needs permission.
+    """Return the (key, range_end) on which a user needs permission to access the given range.
+
+    For ordinary keys, this is the range itself. For the internal keys of one lock, queue or other
+    coordination recipe, it is the recipe's name. For other internal keys, it is all keys.
 
     >>> subject_of(b"a", b"c"), subject_of(b"\\x00lock\\x00{nightly}\\x001", b"")
     ((b'a', b'c'), (b'nightly', b''))
@@ -47,7 +50,8 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return the name of a lock, queue or similar without its ``{}`` partitioning tag braces.
+    """Remove the braces that clients put around the name of a lock, queue or other recipe. The
+    braces are a tag that keeps all keys of the recipe in one partition.
 
     No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
     from ``a}x`` or from itself, and is returned unchanged.

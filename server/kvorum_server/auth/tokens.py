@@ -43,7 +43,9 @@ RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
 def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
-    """Return a token for `identity` that expires at catalog log time `end` (milliseconds)."""
+    """Return a signed login token for the user `identity`. It expires at `end`, a time in
+    milliseconds on the cluster's clock (the log time of the catalog, group 0).
+    """
     assert accounts.state.token_key, "the token signing key is missing"
     claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)
     return urlsafe_b64encode(claims + _sign(accounts, claims)).rstrip(b"=").decode()

@@ -99,7 +99,8 @@ class NameServer:
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Return the result of `answer`. If it raises, count a malformed query and return None.
+        """Call `answer` to build a DNS response, and return that response. If the call raises an
+        exception, count the query as malformed and return None.
 
         Every exception is caught, so that no datagram can stop the node. Tests check that only
         MalformedQuery occurs.

@@ -94,7 +94,8 @@ async def _discover(config: Config, dialler: NodeDialler) -> Found:
 def join_or_bootstrap(
     config: Config, addresses: Mapping[str, str], members: Sequence[str]
 ) -> Found:
-    """Decide whether to join or bootstrap a cluster, or raise DiscoveryIncomplete.
+    """Decide from DNS records whether this node joins a running cluster or bootstraps a new one.
+    Raise DiscoveryIncomplete if neither is possible yet.
 
     `addresses` are the SRV records by node name, and `members` the addresses of nodes that already
     have a cluster. If there are members, this node joins through them, as with ``join``. Otherwise

@@ -187,7 +187,8 @@ class BackupLoader:
         return spread
 
     def _finish_groups(self, engine: RocksEngine) -> None:
-        """Write the initial log index, revision and leases of each group, after all its items.
+        """Write each restored partition's starting log index, revision and leases to `engine`. Call
+        this after all key-value items of the backup have been loaded.
 
         If the number of partitions changes, a new group gets items from several old groups. No
         revision, index, term or log time may repeat, so all new groups start beyond the maximum of

@@ -125,7 +125,8 @@ def newest_configuration(replica: RecoveredReplica) -> Configuration:
 
 
 def entry_fault(entry: Entry) -> str | None:
-    """Return why the payload of a log entry is invalid for the entry's kind, or None.
+    """Return an error message if the payload of `entry` does not match the entry's kind (commands,
+    configuration or no-op). Return None if the payload is valid.
 
     >>> entry_fault(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
     'does not parse as a configuration'

@@ -127,7 +127,9 @@ def force_new_cluster(
 
 
 def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
-    """Return the survivor's state. Raise ToolError if it cannot start a new cluster."""
+    """Read the state of the surviving node, from which a new cluster is to be created, in its data
+    directory `data`. Raise ToolError if that state is not sufficient for a new cluster.
+    """
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
         raise ToolError(
@@ -173,13 +175,14 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
-    """Return whether `replica` is a voter or has data, that is, is not an empty learner."""
+    """Return False if `replica` is a non-voter that has never received data, else True."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 
 
 def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
-    """Apply all remaining log entries in memory, because the recovery will commit them.
+    """Apply to `machine` all log entries of `replica` that it has not applied yet. This includes
+    uncommitted entries, because forcing a new cluster commits them.
 
     The overlay is never flushed, so the state on disk does not change.
     """
@@ -190,7 +193,9 @@ def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
 
 
 def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
-    """Return the catalog with the node's whole log applied."""
+    """Load the catalog's state machine (members, placement and accounts) from `engine`, apply the
+    remaining log entries of `replica` in memory, and return the state machine.
+    """
     machine = CatalogMachine(
         space=replica.space, overlay=Overlay(engine), config=Config(), bootstrap=old
     )
@@ -201,7 +206,9 @@ def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> Cat
 def _partitions(
     engine: Engine, old: Bootstrap, held: Mapping[GroupId, RecoveredReplica]
 ) -> dict[GroupId, KvMachine]:
-    """Return the partitions with the node's whole log applied."""
+    """Return the state machine of each partition among this node's replicas `held`, by group. Each
+    is loaded from `engine`, and its remaining log entries are applied in memory.
+    """
     machines = {}
     config = with_cluster_settings(Config(), old)
     for group, replica in held.items():
@@ -224,9 +231,10 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return a log time later than the deadlines of the pending transactions of `group`.
+    """Return a time on the cluster's clock (ms) after the deadline of every pending transaction
+    whose outcome the lost partition `group` decides. Return 0 if there is no such transaction.
 
-    These are the transactions whose primary partition is `group`, which is lost.
+    These are the transactions whose primary partition is `group`.
 
     A replacement partition that starts at this time aborts them when it is first queried.
     """
@@ -244,7 +252,10 @@ def _time_after_pending_deadlines(
 def _torn_transactions(
     found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
 ) -> Iterator[str]:
-    """Yield a line for each transaction whose outcome or writes are partly lost."""
+    """Yield a warning for each cross-partition transaction that may lose its outcome or some of its
+    writes in the recovery. `found` has the transactions known to each surviving partition, and
+    `lost` lists the partitions that did not survive.
+    """
     waiting = {
         (group, one.transaction.number)
         for group, transactions in found.items()
@@ -279,7 +290,9 @@ def _empty_replica(
     write_quorum: int,
     stamp: int,
 ) -> RecoveredReplica:
-    """Return an empty replica for a lost partition, with an id that this node has never used."""
+    """Return an empty replica to replace the lost partition `group`. It is the only voter, and its
+    replica id is one that this node has never used in that group.
+    """
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
     replica = 1 + (known if present is None else present.replica)
@@ -389,7 +402,7 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 
 
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
-    """Return the entry that makes `replica` the only voter of its group.
+    """Return a configuration log entry that makes `replica` the only voter of its group.
 
     Its term is higher than any the replica has seen. It follows the whole log, so it also commits
     the uncommitted entries, which may have been acknowledged. `version` may be lower than the
@@ -413,7 +426,9 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
 
 
 def _end_of(replica: RecoveredReplica) -> Entry:
-    """Return the replica's last log entry, or a no-op with its index and term if truncated."""
+    """Return the last log entry of `replica`. If compaction has left its log empty, return a no-op
+    entry with the index and term of the last compacted entry.
+    """
     if replica.entries:
         return replica.entries[-1]
     index, term = replica.log_start
@@ -424,7 +439,9 @@ def _end_of(replica: RecoveredReplica) -> Entry:
 
 
 def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
-    """Return the warning that the operator must confirm."""
+    """Return the data loss warning that the operator must confirm before a new cluster is created
+    from one surviving node.
+    """
     own, other_names = holding.survivor.name, ", ".join(sorted(holding.others)) or "none"
     torn = list(holding.transactions[:TRANSACTIONS_SHOWN_MAX])
     if len(holding.transactions) > len(torn):

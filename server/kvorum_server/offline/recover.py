@@ -105,7 +105,8 @@ def _prompt(prompt: str) -> str:
 
 
 def skip_entry(data: Path, name: EntryName) -> None:
-    """Write a log record that makes this node apply the entry `name` as a no-op.
+    """Make the stopped node with the data directory `data` skip the log entry that `name`
+    identifies. A record is added to the write-ahead log, so that the entry is applied as a no-op.
 
     An entry that crashes apply stops every replica at the same index on every start. Replicas stay
     identical only if all of them skip it, so this must run on every node that holds the group. The

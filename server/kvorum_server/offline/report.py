@@ -74,7 +74,9 @@ class GroupReport:
 
 @dataclass(slots=True)
 class DirectoryReport:
-    """The result of verifying one data directory."""
+    """The result of ``kvorum-server verify`` for one data directory: the node's identity,
+    statistics about its log and replicas, and any corruption found.
+    """
 
     directory: str
     identity: str = ""

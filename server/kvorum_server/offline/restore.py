@@ -80,7 +80,8 @@ class Restore:
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Return a `size_bytes` hash of the restore options, the backup `checksum` and `purpose`.
+        """Derive an identifier of `size_bytes` bytes by hashing the restore options and the
+        backup's `checksum`. `purpose` is a label that keeps different identifiers distinct.
 
         All nodes of one restore derive the same bytes, and any other restore derives different
         ones.
@@ -216,7 +217,7 @@ def _check_header(header: BackupHeader, name: str) -> None:
 
 @contextlib.contextmanager
 def _staging(data: Path) -> Iterator[Path]:
-    """Yield a staging directory that atomically becomes `data` on success.
+    """Yield a temporary directory, and rename it to `data` if the ``with`` block succeeds.
 
     The directory ``<data>.restoring`` is synced and then renamed. It is removed on failure. A crash
     leaves it behind, under a name that no node is configured to use.
@@ -244,7 +245,8 @@ def _sync_directory(path: Path) -> None:
 def _write_log(
     path: Path, identity: int, bootstrap: Bootstrap, groups: dict[GroupId, RestoredGroup]
 ) -> None:
-    """Write the log of a node that has bootstrapped and installed a snapshot of each group.
+    """Create the write-ahead log of a restored node in `path`. The log records the cluster's
+    `bootstrap` record, the node's replicas, and each one's restored data as an installed snapshot.
 
     Each snapshot is at an index that the old cluster never reached (see ``kv/group_view.py``). The
     catalog has no rows; as in any new cluster, it builds them from the bootstrap record.

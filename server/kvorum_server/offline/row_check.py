@@ -291,9 +291,9 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Check that the key `escaped` has a version at the revision `superseding`.
-
-        That is the revision that replaced the version being verified.
+        """Raise InvalidRow unless a key has a stored version with the revision `superseding`.
+        `escaped` is the key in its storage encoding. An older version of the key names
+        `superseding` as the revision that replaced it, so that revision must exist.
         """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
@@ -332,7 +332,9 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check that the key version of a change event is also in the current or history table."""
+        """Check that the key version in a stored watch event is also stored as the current or a
+        past version of its key. `escaped` is the key in its storage encoding.
+        """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
             if current == version:
@@ -462,7 +464,9 @@ class RowCheck:
 
 
 def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
-    """Yield (offset, (previous revision, key, version)) for each event in an untrusted row."""
+    """Parse `row`, a stored value that holds watch events, and yield (offset in the row, (previous
+    revision, key, encoded version)) for each. Raise InvalidRow if an event's data is cut off.
+    """
     offset = EVENT_ROW.size
     while offset < len(row):
         previous, key_bytes, version_bytes = EVENT.unpack_from(row, offset)
@@ -478,7 +482,9 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
 
 
 def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
-    """Return a check that a catalog row parses as `message`."""
+    """Return a function of (key, value) that checks that the value is a valid protobuf message of
+    the type `message`.
+    """
 
     def check(_: bytes, row: bytes) -> None:
         _parsed(message, row)

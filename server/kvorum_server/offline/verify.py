@@ -255,7 +255,9 @@ def _shadow(directory: Path) -> Iterator[Path]:
 def _check_spaces(
     engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
 ) -> None:
-    """Check each replica's rows against its log. For other rows, verify only the checksums."""
+    """Verify all rows in `engine` and add the results to `report`. The rows of a replica are
+    checked against its log. Rows that belong to no usable replica get only a checksum check.
+    """
     spaces = {replica.space: replica for replica in check.replicas.values()}
     groups = {group.group: group for group in report.groups}
     for space in sorted({*spaces, *engine.spaces()}):

@@ -40,7 +40,9 @@ class NotExpected(HandshakeRejected):
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """What this node reports about itself in a handshake, and needs to validate a peer."""
+    """This node's data for peer handshakes: the fields that it sends about itself, and the cluster
+    state against which it validates the other node.
+    """
 
     name: str
     identity: int
@@ -78,7 +80,9 @@ class LocalNode:
     accepts_plaintext: bool = False
 
     def hello(self) -> PeerHello:
-        """Return the handshake message that this node sends first on a stream."""
+        """Return the PeerHello, the first message on a peer stream. It carries this node's
+        identity, cluster id, address and supported versions.
+        """
         return PeerHello(
             wire_version_min=WIRE_VERSION_MIN,
             wire_version_max=WIRE_VERSION_MAX,
@@ -113,7 +117,8 @@ def validate_hello(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Validate a peer's hello. Raise HandshakeRejected if the nodes must not communicate.
+    """Validate `other`, the handshake message of a peer, against this node's data `own`. Raise
+    HandshakeRejected if the two nodes must not communicate.
 
     `before` is the previous hello from the same identity. `reached` is the highest log position
     that the peer has reported to this process.
@@ -187,9 +192,8 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """Return whether a peer's `hello` comes from another copy of its data directory.
-
-    `before` is an earlier handshake message with the same node identity.
+    """Return whether two handshake messages with the same node identity come from different copies
+    of one data directory. `hello` is the new message and `before` an earlier one.
 
     The start count in a data directory must increase with every new process.
     """

@@ -223,7 +223,7 @@ class PeerStreams:
     # --- Contacts ---
 
     def refresh(self) -> None:
-        """Update the list of peer addresses, and start dialling the new ones.
+        """Reload the addresses of the peers, and start connecting to each new address.
 
         An address that is no longer listed is dropped when its stream ends.
         """
@@ -245,7 +245,9 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Return the node expected at `address`, or None if the address should not be dialled."""
+        """Return the peer that this node expects at `address`. Return None if the address is not on
+        the list of peers, or if this node is shutting down.
+        """
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
@@ -254,7 +256,8 @@ class PeerStreams:
         self.report_lost(lost)
 
     def has_to_dial(self, contact: Contact) -> bool:
-        """Return whether this node, rather than `contact`, must open the missing stream.
+        """Return whether this node must connect to `contact`: no stream between the two exists, and
+        this node is the one of the pair that is responsible for opening it.
 
         That is the case if this node has the smaller identity, does not know the peer's identity,
         or belongs to no cluster yet.
@@ -275,7 +278,9 @@ class PeerStreams:
     # --- Sending ---
 
     def send(self, peer: NodeId, envelopes: list[Envelope]) -> None:
-        """Queue `envelopes`, or drop them if `peer` has no stream or a full outbox."""
+        """Queue the messages `envelopes` for sending to the node `peer`. Drop them instead if that
+        node is not connected or its send queue is full.
+        """
         stream = self._streams.get(peer)
         if stream is not None and stream.waiting_bytes <= self._bytes_max:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
@@ -319,7 +324,7 @@ class PeerStreams:
     # --- Hellos ---
 
     def hello(self, contact: Contact) -> bytes:
-        """Return the first frame to send to a dialled node."""
+        """Return the encoded handshake message that opens an outgoing connection to `contact`."""
         own = self._member.introduction()
         hello = own.hello()
         hello.expected_peer = contact.name
@@ -385,7 +390,8 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate the handshake reply `first` on an outgoing connection and return the decision.
+        """Validate `first`, the handshake reply of `contact` on an outgoing connection. Return
+        whether the stream is established and, if it is not, why it must be closed.
 
         `certified` is the name in the peer's certificate, or empty without TLS.
         """
@@ -434,7 +440,9 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
-        """Handle a dial that failed or was rejected before the peer's hello."""
+        """Handle an outgoing connection to `contact` that failed or was rejected before the peer
+        sent its handshake reply. `status` and `reason` describe the failure.
+        """
         peer = contact.name or contact.address
         if status == REFUSED:
             self._rejected_by_peer(peer, reason)
@@ -444,7 +452,11 @@ class PeerStreams:
             self._warn_once("peer unreachable", peer, "", reason)
 
     def _record_hello(self, hello: PeerHello, certified: str) -> None:
-        """Validate and record a hello; request a join if needed. Raise HandshakeRejected."""
+        """Validate and store a peer's handshake message `hello`, or raise HandshakeRejected. If the
+        peer is a new node that is not a member yet, post a JoinRequested event for it.
+
+        `certified` is the name in the peer's certificate, or empty without TLS.
+        """
         reached = self.reached.get(hello.identity, (0, 0))
         own = self._member.introduction()
         check_certificate(hello, certified)
@@ -467,12 +479,16 @@ class PeerStreams:
             )
 
     def _may_exchange(self, hello: PeerHello) -> bool:
-        """Return whether the peer may exchange messages; a new node must be a member first."""
+        """Return whether this node may exchange messages with the peer that sent the handshake
+        `hello`. It may not if it belongs to a cluster and the peer is a new node that is not a
+        member yet.
+        """
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
 
     def _learn_address(self, hello: PeerHello) -> None:
-        """Record the address of a member that has connected to this node, if the address is new.
+        """Store the address that a connecting member advertises in its handshake `hello`, if this
+        node does not know that address yet.
 
         The member may have moved. It may also have joined while this node was down, and no other
         known member may be left to report it.
@@ -483,9 +499,11 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether the address in `hello` is already known, for this peer or another node.
+        """Return whether the address that a peer advertises in its handshake `hello` is already on
+        this node's list of peer addresses.
 
-        It belongs to another node only if that node is connected and advertises the address.
+        If it is listed for a different node, return True only if that node is connected and
+        advertises the same address.
         """
         dialled = self._contacts.get(hello.address)
         if dialled is None or dialled.identity in (0, hello.identity):
@@ -542,14 +560,18 @@ class PeerStreams:
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
-        """Log the rejection of a peer, and stop this node if it belongs to no cluster yet."""
+        """Log that this node has rejected the peer `name` on an outgoing connection. If this node
+        belongs to no cluster yet and the rejection is not temporary, also stop this node.
+        """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
         if is_fresh and not isinstance(rejection, NotExpected):
             self._expelled(str(rejection))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
-        """Log the warning `event` about `peer`, unless it was last logged with the same `kind`."""
+        """Log the warning `event` about `peer`, but suppress repetitions. The warning is logged
+        again only when `kind`, a string that identifies its cause, changes.
+        """
         if self._warned.get((event, peer)) == kind:
             return
         if len(self._warned) >= WARNINGS_MAX:  # unauthenticated peers can choose any name
@@ -601,7 +623,10 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Join the cluster that `bootstrap` describes, if this node has none yet and is listed."""
+        """Join the cluster described by `bootstrap`, a record received from a peer. Do nothing if
+        this node already has a cluster, is configured for another one, or is listed neither in the
+        record nor in `members`.
+        """
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash
         is_named = any(one.identity == own.identity for one in (*bootstrap.members, *members))
@@ -654,7 +679,10 @@ class PeerStreams:
 
 
 def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
-    """Return whether the host name in `contact` reached a node that advertises another address."""
+    """Return whether connecting to the host name of `contact` reached a node whose handshake
+    `hello` advertises a different address, as happens with stale DNS. Always False for an IP
+    address.
+    """
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address
 

@@ -84,7 +84,8 @@ class CatalogMachine:
         auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """Load the rows with the key prefix `space`, or create them from `bootstrap`.
+        """Load the catalog from the stored rows whose keys have the prefix number `space`. If there
+        are none, create the initial catalog from the cluster's `bootstrap` record.
 
         `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
         why auth cannot be enabled; both return None if there is no obstacle. They are called only
@@ -137,7 +138,8 @@ class CatalogMachine:
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return an error if `submission` must not enter the log, else None.
+        """Validate the command `submission` before it is appended to the replicated log. Return the
+        error to reject it with, or None to accept it.
 
         Rejects non-catalog commands, oversized requests and removals that would lose a quorum.
         """
@@ -297,7 +299,9 @@ class CatalogMachine:
 
     @property
     def needs_token_key(self) -> bool:
-        """Whether the leader should generate a new key for signing tokens."""
+        """Whether the leader should generate a new secret key for signing login tokens, because
+        users exist but no key does, or because the current key must be replaced.
+        """
         has_no_key = bool(self.accounts.users) and not self.accounts.state.token_key
         return has_no_key or self._must_replace_key
 
@@ -443,7 +447,8 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return a periodic no-op command while auth is enabled, to record the log time.
+        """Return the commands that the leader should propose at `log_time` (the cluster's clock, in
+        ms). While auth is enabled, this is a periodic no-op whose entry stores the current time.
 
         Tokens expire in log time, and only the stamp of the last entry is stored. A restarted
         cluster and ``kvorum-server token`` both continue from that stamp.
@@ -552,7 +557,9 @@ class CatalogMachine:
 
 
 def _first_level(bootstrap: Bootstrap) -> int:
-    """Return the feature level of a new cluster, before the catalog's first log entry."""
+    """Return the feature level (the version of the replicated formats) at which the cluster created
+    from `bootstrap` starts, before any log entry has raised it.
+    """
     if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
         return bootstrap.level
     # An older release may build the same rows from this record, and it ignores `level`. The nodes
@@ -565,7 +572,9 @@ def _invalid(message: str) -> Error:
 
 
 def _parse(payload: bytes) -> Sequence[Submission]:
-    """Parse `payload`. A malformed payload has no commands, on every replica alike."""
+    """Return the commands in a log entry's `payload`. If it is malformed, return no commands
+    instead of raising, so that all replicas skip the entry in the same way.
+    """
     try:
         return parse_batch(payload)
     except DecodeError:

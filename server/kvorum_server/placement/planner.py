@@ -133,7 +133,9 @@ def _has_quorum(report: GroupReport, connected: Collection[NodeId]) -> bool:
 
 
 def _is_settled(placement: Placement, report: GroupReport) -> bool:
-    """Return whether the group's reported members match its placement."""
+    """Return whether a group's actual voters and learners (`report`) are the desired ones
+    (`placement`), so that no membership change is pending.
+    """
     return report.version >= placement.version and sorted(_members(placement.seats)) == sorted(
         [(voter, True) for voter in report.voters] + [(one, False) for one in report.learners]
     )

@@ -90,7 +90,8 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Assign each group in `present` to nodes. Return them by group, preferred leader first.
+    """Choose the nodes that should hold the replicas of each group in `present`. Return the chosen
+    node identities by group, with the preferred leader first.
 
     `present` gives the current holders. Replicas on nodes that are not in `nodes` are reassigned.
     With fewer nodes than `replicas`, every node holds every group.
@@ -155,7 +156,8 @@ class _Layout:
         self._shares = self._fair_shares()
 
     def _fair_shares(self) -> dict[NodeId, float]:
-        """Return how many replicas each accepting node should hold, by zone and then by weight.
+        """Return the target number of replicas for each node that accepts new replicas. The total
+        is divided among the zones first, and then among each zone's nodes by weight.
 
         A zone (failure domain) gets as few replicas of a partition as possible: one, if there are
         enough zones. With zones of unequal size, that alone may determine a node's load. Weights
@@ -181,7 +183,10 @@ class _Layout:
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
-        """Return whether `node` may get a replica of `group`: one per node, limited per zone."""
+        """Return whether `node` may get a replica of `group`. It may not if it already has one, or
+        if its zone already has the maximum number. A replica on the node `instead_of` is not
+        counted.
+        """
         held = self.held[group]
         if node.identity in held:
             return False
@@ -194,7 +199,11 @@ class _Layout:
     # --- Replicas ---
 
     def fill(self) -> None:
-        """Assign each group's missing replicas to the nearest hash ring nodes with capacity."""
+        """Assign nodes to each group that has too few replicas.
+
+        Prefer nodes whose zone has capacity for the group, then nodes below their target load, and
+        then the nodes closest to the group on the consistent hashing ring.
+        """
         for group, held in self.held.items():
             if len(held) == self._replicas:
                 continue
@@ -211,7 +220,7 @@ class _Layout:
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """Return how many replicas each node holds above its fair share."""
+        """Return each node's number of replicas minus its target number, which may be negative."""
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
     def movable_replica(
@@ -240,7 +249,9 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """Return how many groups each node would lead above its fair share."""
+        """Return, for each node, the number of groups that prefer it as leader minus its target
+        number of such groups. The targets are proportional to the nodes' weights.
+        """
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
             for leader in held[:1]:
@@ -281,7 +292,11 @@ def _balance(
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
-    """Move single groups from the fullest nodes to the emptiest until the load is even."""
+    """Even out the load of the nodes by moving one replica or leadership at a time.
+
+    `excess` has each node's load minus its target, and is updated in place. `movable` finds a group
+    that can move between two nodes, and `move` performs the move.
+    """
     while chain := _next_chain(excess, movable):
         for step in chain:
             move(*step)
@@ -293,10 +308,11 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """Return the fewest moves that shift load from an overloaded node to an underloaded one.
+    """Return the shortest sequence of (group, source, target) moves that shifts one unit of load
+    from an overloaded node to an underloaded one. Return an empty tuple if there is none.
 
-    This is usually one move. It is longer if the first node has no group that the last may hold. No
-    group moves twice in a chain.
+    One move is usually enough. More are needed if the overloaded node has no group that the
+    underloaded one may hold. No group moves twice in a sequence.
     """
     by_load = sorted(excess, key=lambda node: excess[node])
     for source in reversed(by_load):

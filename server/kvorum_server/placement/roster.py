@@ -111,7 +111,9 @@ class Roster:
         return member
 
     def _free_number(self) -> int:
-        """Return the smallest unused ring number, which determines a node's hash ring positions."""
+        """Return the smallest ``ring_number`` that no member has. A member's positions on the
+        consistent hashing ring are derived from that number.
+        """
         taken = {member.ring_number for member in self.members.values()}
         return next(number for number in range(1, len(taken) + 2) if number not in taken)
 
@@ -178,7 +180,9 @@ class Roster:
         )
 
     def join(self, command: JoinMember, version: int) -> None:
-        """Make a joining node a member, if an operator has added its name beforehand."""
+        """Add the node described by `command` to the members. Raise CatalogRejection if the node
+        was removed earlier, or if no operator has allowed its name to join.
+        """
         if command.identity in self.members:
             return
         if command.identity in self.removed:
@@ -219,7 +223,8 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """Assign a replica in `placement` to a new member.
+        """Add the new member `identity` to `placement`, the list of nodes that should hold a
+        replica of one group.
 
         A replacement node gets one only if the member `old` had one.
         """
@@ -260,7 +265,8 @@ class Roster:
                     placement.version = version
 
     def remove(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
-        """Start removing a member, or withdraw the permission to join from a node yet to join.
+        """Start removing the member `name` from the cluster. If a node of that name was added but
+        has not joined yet, withdraw its permission to join instead.
 
         If a node of the same name is expected as a replacement, cancel only that expectation (see
         ``EXPECTED_FIRST_LEVEL``).
@@ -317,7 +323,7 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Mark `member` as leaving.
+        """Mark `member` as leaving the cluster, and start removing its replicas.
 
         Its partition replicas are unassigned now if `immediately` is set, or else when the planner
         moves them. Its catalog replica is unassigned last.
@@ -332,7 +338,9 @@ class Roster:
         self._finish_removal(member, version)
 
     def place(self, command: PlaceGroup, version: int) -> None:
-        """Change a partition's placement, unless it has changed since the command was planned."""
+        """Assign a partition's replicas to the nodes listed in `command`. Raise CatalogRejection if
+        the list is invalid, or if the assignment has changed since the command was created.
+        """
         placement = self.placements.get(command.group)
         if placement is None or command.group == CATALOG_GROUP:
             raise CatalogRejection(f"there is no partition {command.group}")
@@ -353,7 +361,9 @@ class Roster:
         placement.version = version
 
     def report(self, report: GroupReport, version: int) -> None:
-        """Record a group's actual members, and continue the node removals that waited for this."""
+        """Store `report`, which lists a group's current voters and learners. Then continue any
+        pending node removals, because a node is removed only after all groups have dropped it.
+        """
         known = self.reports.get(report.group)
         if report.group not in self.placements:
             raise CatalogRejection(f"there is no group {report.group}")
@@ -379,7 +389,9 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """Continue removing `member`: from the partitions, the catalog, then the member list."""
+        """Take the next step in removing the leaving `member`. Once no partition has a replica on
+        it, unassign its catalog replica. Once that is gone too, delete it from the member list.
+        """
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):
             return

@@ -65,7 +65,9 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether the ``limited`` iterator stopped after too many tombstones in a row."""
+        """Return whether the RocksDB iterator ``limited`` stopped early because it skipped its
+        maximum number of consecutive deleted keys (tombstones).
+        """
         try:
             self.limited.status()
         except Exception as error:
@@ -76,7 +78,8 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield the rows from `start` to the cursor's upper bound.
+    """Yield the (key, value) rows of `cursor` in key order, from the key `start` to the cursor's
+    upper bound. `present` returns the known ranges of deleted keys to skip, or None.
 
     The generator keeps no iterator in a local variable, so that the engine can release them.
     """
@@ -155,7 +158,9 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
-    """Yield the rows in [start, end) from an unbounded cursor that other scans also move."""
+    """Yield the rows with keys in [start, end), using a `cursor` that is shared with other scans.
+    If another scan moves the cursor between two rows, seek back to this scan's position.
+    """
     _seek(cursor, end if reverse else start, reverse, past=reverse)
     while cursor.iterator.valid():
         moves, key = cursor.moves, cursor.iterator.key()
@@ -172,7 +177,9 @@ def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iter
 
 
 def _seek(cursor: Cursor, key: bytes, reverse: bool, *, past: bool) -> None:
-    """Move the iterator to the first row in scan order from `key`, excluding `key` if `past`."""
+    """Position `cursor` at `key` or, if that key is absent, at the next row in the scan direction.
+    If `past` is true, a row at exactly `key` is skipped.
+    """
     cursor.moves += 1
     iterator = cursor.iterator
     if reverse:

@@ -100,7 +100,8 @@ def replace_log(
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    """Quarantine an open log that turned out to be corrupt, and open a new one.
+    """Close a write-ahead log in which corruption was found after it was opened, move the node's
+    data into a quarantine directory, and return a new, empty log.
 
     A node that has lost durable log records may have forgotten a vote or an acknowledged entry, so
     it must not return under its old identity. Its data is moved, never deleted, and the directory

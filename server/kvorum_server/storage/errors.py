@@ -144,7 +144,9 @@ class EngineDamage(StorageError):
 
 
 class StateDamaged(StorageError):
-    """The engine's state is older than a durable checkpoint in the write-ahead log."""
+    """A group's stored state ends at an earlier log index than the write-ahead log records as
+    flushed, so state files are missing or outdated.
+    """
 
     def __init__(self, group: int, found: int, expected: int) -> None:
         super().__init__(

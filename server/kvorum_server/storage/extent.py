@@ -22,7 +22,9 @@ EXTENT_BYTES = 4096
 
 
 class Extent:
-    """The file that records the number of the newest write-ahead log segment."""
+    """A small file that records the number of the newest write-ahead log segment, so that startup
+    can detect that the last segment files are missing.
+    """
 
     __slots__ = ("_disk", "_file")
 
@@ -50,7 +52,8 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Record `segment` as the newest log segment. Call this before deleting later segments.
+        """Lower the recorded number of the newest log segment to `segment`. Call this before
+        deleting later segments, so that they are not reported as missing.
 
         If the disk is too full for that, remove the extent file instead.
         """
@@ -74,7 +77,8 @@ class Extent:
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """Return the number of a segment that was allocated after `segments` but is missing.
+    """Detect missing files at the end of the write-ahead log. `segments` are the segment numbers
+    found on disk. If the extent file records a higher one, return the first missing number.
 
     Return None if there is none, or if the extent file is missing, corrupt or stale.
 

@@ -13,7 +13,8 @@ GAPS_MAX = 4096
 
 
 class Gaps:
-    """The key ranges [start, end) that are known to contain only tombstones, called gaps.
+    """A set of key ranges [start, end), called gaps, in which all keys are known to be deleted.
+    Scans jump over a gap instead of stepping through its RocksDB tombstones.
 
     A scan records a gap after stepping over too many tombstones. The gap is then kept exact: a put
     inside it splits it, and a delete between two gaps merges them. Acquiring and releasing a lock
@@ -33,25 +34,28 @@ class Gaps:
         self._ends: list[bytes] = []
 
     def forwards(self, key: bytes) -> bytes:
-        """Return the lowest key at or after `key` that may have a row."""
+        """Return the key at which a forward scan from `key` can resume: the end of the range of
+        deleted keys that contains `key`, or `key` itself if no such range is known.
+        """
         index = bisect_right(self._starts, key) - 1
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return where a reverse scan from `key` can skip to.
-
-        That is the start of the tombstone-only range just below `key`, or `key` if there is none.
+        """Return the key at which a reverse scan from `key` can resume: the start of the range of
+        deleted keys just below `key`, or `key` itself if no such range is known.
         """
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last tombstone-only range before `key`, or `start` if greater."""
+        """Return the end of the last known range of deleted keys that ends at or before `key`.
+        Return `start` if there is no such range or if it ends before `start`.
+        """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
 
     def found(self, start: bytes, end: bytes) -> None:
-        """Record that [start, end) has no rows."""
+        """Record that all keys in [start, end) are deleted, so that later scans can skip them."""
         if start >= end:
             return
         first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
@@ -65,7 +69,9 @@ class Gaps:
             self._ends.clear()
 
     def put(self, key: bytes) -> None:
-        """Record that a row was written at `key`, splitting the empty range that contains it."""
+        """Record that `key` was written. If it is inside a known range of deleted keys, split that
+        range, so that scans do not skip the key.
+        """
         if not self._starts or key < self._starts[0]:  # the common case
             return
         index = bisect_right(self._starts, key) - 1
@@ -77,7 +83,9 @@ class Gaps:
         self._ends[index : index + 1] = [other for _, other in rest]
 
     def delete(self, key: bytes) -> None:
-        """Record that the row at `key` was deleted, extending or merging adjacent empty ranges."""
+        """Record that `key` was deleted. If it is adjacent to known ranges of deleted keys, extend
+        or merge those ranges to include it.
+        """
         if self._starts:
             after = key + b"\x00"
             if bisect_left(self._ends, key) < bisect_right(self._starts, after):

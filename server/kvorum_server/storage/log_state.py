@@ -203,7 +203,8 @@ class LogState:
                 assert_never(record)
 
     def rewrite_records(self, group: GroupId, entries: tuple[Entry, ...]) -> list[Record]:
-        """Return records that copy a replica's `entries` to the end of the write-ahead log.
+        """Return the write-ahead log records that append `entries` of `group` a second time, so
+        that the old segments that hold these entries can be deleted.
 
         Entries covered by a checkpoint may not be overwritten. If the log starts before the
         checkpoint, the records mark the state as lost, rewrite the entries, and restore the
@@ -223,7 +224,9 @@ class LogState:
         return [*records, StateLost(*place)] if held.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """Return the metadata as encoded records, with which every new segment starts."""
+        """Return the node's identity, the bootstrap record and the metadata of all replicas as
+        encoded records. Every new segment of the write-ahead log starts with these records.
+        """
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
             node.append(BootstrapRecord(self.bootstrap))
@@ -405,11 +408,15 @@ class LiveEntries:
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
-        """Return, by group, the range of entry indexes whose newest copy is in `segment`."""
+        """Return, for each group, the first and last index of its log entries in the write-ahead
+        log segment `segment`. Entries that were written again to a later segment are not included.
+        """
         return dict(self._segments[segment])
 
     def needed_by(self, segment: int, state: LogState) -> frozenset[GroupId]:
-        """Return the groups that have an untruncated entry in `segment`."""
+        """Return the groups that still need the write-ahead log segment `segment`, because it holds
+        entries that they have not compacted yet.
+        """
         return frozenset(
             group
             for group, (_, highest) in self._segments[segment].items()

@@ -18,7 +18,9 @@ from kvorum_server.types import Configuration, EntryKind, GroupId, HardState
 
 
 def without_states(recovered: Recovered) -> Recovered:
-    """Return `recovered` with the state of every replica marked as lost."""
+    """Return a copy of `recovered`, the contents of the write-ahead log, in which every replica is
+    marked as having lost its state machine data.
+    """
     replicas = {
         group: replace(replica, state_lost=True) for group, replica in recovered.replicas.items()
     }
@@ -39,7 +41,8 @@ def has_whole_log(replica: RecoveredReplica) -> bool:
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Reset a replica whose rows are lost, so that it rebuilds them under the prefix `space`.
+    """Reset a replica that has lost its state machine data but still has its log. It will rebuild
+    the data under the new key prefix number `space`.
 
     Return the reset replica and the records to append to the write-ahead log.
 

@@ -12,7 +12,8 @@ from kvorum_server.storage.engine import Engine
 
 
 class Overlay:
-    """Buffers row changes until ``flush``. All state machines of a node share one overlay.
+    """An in-memory write buffer in front of the storage engine. Reads see the buffered changes, and
+    ``flush`` writes them to the engine. All state machines of a node share one overlay.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> engine = MemoryEngine()
@@ -69,7 +70,7 @@ class Overlay:
         return _merge([(key, self._rows[key]) for key in changed], below, reverse)
 
     def flush(self) -> None:
-        """Write all changes to the engine atomically and clear the overlay."""
+        """Write all buffered changes to the storage engine atomically, and empty the buffer."""
         if self._rows:
             self.engine.write(self._rows)
             self._rows = {}
@@ -79,7 +80,9 @@ class Overlay:
 def _merge(
     above: list[tuple[bytes, bytes | None]], below: Iterator[tuple[bytes, bytes]], reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge two ordered scans. A row in `above` overrides `below`, and None deletes it."""
+    """Yield the stored rows `below` merged with the buffered changes `above`, both in scan order. A
+    change replaces the stored row with the same key, or omits it if the change's value is None.
+    """
     row = next(below, None)
     for key, value in above:
         while row is not None and (row[0] > key if reverse else row[0] < key):

@@ -108,7 +108,9 @@ class BootstrapRecord:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaCreated:
-    """An empty replica was created. ``configuration`` applies before its first entry."""
+    """Records that an empty replica was created on this node. ``configuration`` is the group's
+    membership until a log entry changes it.
+    """
 
     group: GroupId
     replica: ReplicaId
@@ -136,7 +138,8 @@ class HardStateChanged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstalled:
-    """A snapshot was installed under the row key prefix ``space``; the log continues after it.
+    """Records that a replica has installed a snapshot, whose rows are stored under the key prefix
+    number ``space``. The replica's log restarts after the snapshot's last index.
 
     This record is the atomic switch: the new space is flushed before it is written, and the old
     space is deleted after it is durable. All entries in a snapshot are committed.
@@ -157,7 +160,8 @@ class CheckpointTaken:
 
 @dataclass(frozen=True, slots=True)
 class LogCut:
-    """The log was truncated up to ``index``, which a checkpoint covers.
+    """Records that a replica has discarded its log entries up to ``index`` (log compaction). The
+    state that results from those entries is already on disk.
 
     ``configuration`` is the one in effect at that index.
     """
@@ -180,7 +184,8 @@ class ReplicaRetired:
 
 @dataclass(frozen=True, slots=True)
 class EntrySkipped:
-    """The entry at ``index`` is applied as a no-op if its :func:`entry_checksum` is ``checksum``.
+    """Records that a replica must treat its log entry at ``index`` as a no-op. This applies only if
+    the entry's :func:`entry_checksum` equals ``checksum``.
 
     An operator writes the same record on every node.
     """
@@ -216,7 +221,8 @@ class StateLost:
 
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
-    """A replica's lost rows were rebuilt up to entry ``index``, under the key prefix ``space``.
+    """Records that a replica has rebuilt its lost state machine data up to the log entry ``index``.
+    The new rows are stored under the key prefix number ``space``.
 
     The log is unchanged and still contains all entries after ``index``, which are applied again.
     """
@@ -299,7 +305,9 @@ def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
 
 
 def frame_of(record: Record) -> Frame:
-    """Return `record` as stored in the log: (kind, group, replica, body)."""
+    """Return `record` in the form that the write-ahead log stores: a tuple of its kind, group,
+    replica id and encoded body.
+    """
     return (*address(record), encode(record))
 
 

@@ -211,7 +211,8 @@ class LogReader:
             self.claim = max(self.claim, claim)
 
     def _enter(self, number: int, first: IntactWrite | None) -> tuple[str, int, str] | None:
-        """Check that segment `number` starts exactly where the log read so far ends.
+        """Check that the write-ahead log segment `number` continues exactly where the segments read
+        so far end. `first` is the segment's first write, or None if that is unreadable.
 
         Return None if it does, or the (file, offset, reason) at which the intact part ends.
         """
@@ -233,7 +234,10 @@ class LogReader:
         return None
 
     def _follow(self, data: bytes, number: int, first: IntactWrite) -> int:
-        """Replay the records of one segment, and return the offset after its last valid write."""
+        """Replay the records of the write-ahead log segment `number`, and return the offset after
+        its last intact write. `data` is the segment's content, and `first` its already parsed first
+        write.
+        """
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
         offset = first.end
@@ -273,7 +277,9 @@ class LogReader:
         self.state.apply(record)
 
     def _check_claims(self) -> None:
-        """Raise WalDamage if the readable log ends before a position that is known to be synced."""
+        """Raise WalDamage if synced data is missing from the write-ahead log. Every write records
+        how far the log had been synced, and the readable log must reach the highest such position.
+        """
         if self.claim <= self.end:
             return
         if self.suspect is None or self.claim.segment == self.end.segment:
@@ -379,7 +385,8 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Erase a partly written tail from a segment, sync the segment, and return the tail's size.
+    """Zero the remains of an interrupted write after `end`, the end of the intact log, in the
+    segment `found`. Sync the segment, and return the size of those remains in bytes.
 
     The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
     an old intact write further on could later appear to follow a new write.

@@ -263,7 +263,9 @@ class RocksEngine:
         return largest_compaction(files, self._memory_bytes())
 
     def _output_bytes(self) -> int:
-        """Return the size of a running compaction's output and of files awaiting deletion."""
+        """Return the total size of the SST files on disk that are not part of the live database.
+        These are the output of a running compaction and obsolete files that await deletion.
+        """
         present = 0
         for file in Path(self._directory).glob("*.sst"):
             with contextlib.suppress(FileNotFoundError):  # just deleted by its compaction
@@ -303,7 +305,9 @@ class RocksEngine:
             raise NewerFormat(self._directory, int.from_bytes(found, "big"), FORMAT)
 
     def _cursor(self, bound: bytes | None = None) -> Cursor:
-        """Return new iterators over the current rows, with `bound` as their upper key bound."""
+        """Return a new Cursor, which reads the database as it is now. It sees only keys below
+        `bound`, or all keys if `bound` is None.
+        """
         bound = END if bound is None else bound
         cursor = Cursor(
             self._iterator(bound),
@@ -325,7 +329,8 @@ class RocksEngine:
         return iterator
 
     def _pin_snapshots(self) -> None:
-        """Give each new snapshot a RocksDB iterator, which hides later writes from the snapshot.
+        """Create a RocksDB iterator for each snapshot that has none yet. An iterator does not see
+        later writes, so the snapshot keeps its point-in-time view.
 
         Call this before every write.
         """
@@ -383,7 +388,9 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor) -> None:
-        """Serve all further reads from `cursor`, because the engine is about to change."""
+        """Make this snapshot read from `cursor`, a fixed view of the current rows, instead of from
+        the live database. The engine calls this just before its next write.
+        """
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
         self._cursor = cursor

@@ -56,7 +56,9 @@ class Table(enum.IntEnum):
 
 
 class DamagedRows(StorageError):
-    """Rows are inconsistent, so the state does not match the log."""
+    """A replica's stored rows are invalid or contradict each other, so they cannot be the result of
+    applying its log.
+    """
 
     def __init__(self, space: int, reason: str) -> None:
         super().__init__(f"the replica state with row key prefix {space} is damaged: {reason}")
@@ -120,7 +122,8 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 
 @dataclass(slots=True)  # not frozen, for speed: every write creates one
 class MetaRow:
-    """A state machine's log position, log time (ms) and revisions (0 if it has none).
+    """A replica's stored progress: the index, term and timestamp (ms) of its last applied entry,
+    and its current and compacted revisions. The revisions are 0 for the catalog, which has none.
 
     This is the first row of a space and starts with the format number, so a reader can check the
     format before reading other rows. It is written atomically with the rows of every applied entry,
@@ -135,7 +138,9 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the key of the meta row, which is the first row with the prefix `space`."""
+        """Return the storage key of a replica's MetaRow. `space` is the number of the replica's key
+        prefix, and this key sorts first under that prefix.
+        """
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:

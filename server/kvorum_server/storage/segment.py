@@ -128,7 +128,8 @@ def write_bytes(frames: Sequence[Frame]) -> int:
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
-    """Encode `frames` as one atomic write at position `at`.
+    """Return the bytes that store the records `frames` as one atomic append to the write-ahead log.
+    `at` is the (segment, offset) at which these bytes will be written.
 
     `claim` is the position up to which the log has been synced.
     """
@@ -145,7 +146,9 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
 
 
 def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
-    """Return the frame at `offset` if it is intact and ends by `end`, or None."""
+    """Return the record that starts at `offset` in `data`, the content of the log segment `number`.
+    Return None if the record is corrupt or extends beyond the offset `end`.
+    """
     if offset + _HEAD.size > end:
         return None
     checksum, size, kind, group, replica = _HEAD.unpack_from(data, offset)
@@ -161,7 +164,9 @@ def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
 
 
 def write_at(data: bytes, number: int, offset: int) -> IntactWrite | None:
-    """Return the write at `offset` of segment `number`, or None if it is missing or corrupt."""
+    """Parse the atomic append that starts at `offset` in `data`, the content of the log segment
+    `number`. Return None if there is none, or if it is incomplete or corrupt.
+    """
     claim = _claim_at(data, number, offset)
     if claim is None:
         return None
@@ -191,7 +196,9 @@ def _claim_at(data: bytes, number: int, offset: int) -> tuple[Position, int] | N
 def bodies_of(
     data: bytes, number: int, kind: RecordKind, group: GroupId, replica: ReplicaId
 ) -> Iterator[bytes]:
-    """Yield the body of each intact record of this kind and replica, skipping other data."""
+    """Search `data`, the content of the log segment `number`, for records with the given `kind`,
+    `group` and `replica`. Yield the body of each one whose checksum is valid.
+    """
     # Search for the part of the header that follows the checksum and length.
     pattern = _HEAD.pack(0, 0, kind, group, replica)[_KIND_OFFSET:]
     found = data.find(pattern)
@@ -203,7 +210,9 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Yield, for each readable write from `offset` on, how far the log was synced before it."""
+    """Search `data`, the content of the log segment `number`, for write headers from `offset` on.
+    Yield the position stored in each valid header, up to which the log was synced at that time.
+    """
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:
         claim = _claim_at(data, number, found - _CRC.size)
@@ -213,7 +222,10 @@ def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
 
 
 def start_frames(previous_end: int, state: LogState) -> list[Frame]:
-    """Return a segment's first records: the end offset of the previous segment, and `state`."""
+    """Return the records with which a new write-ahead log segment starts. They store
+    `previous_end`, the offset at which the previous segment ends, and `state`, the node and replica
+    metadata.
+    """
     return [(RecordKind.SEGMENT_START, 0, 0, _START.pack(previous_end)), *state.frames()]
 
 

@@ -201,7 +201,7 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append an empty write that records how far the log has been synced.
+        """Append a claim: a write that has no records and only stores how far the log is synced.
 
         Without it, recovery could not distinguish corruption of the last write before an idle
         period from an interrupted write.
@@ -367,7 +367,8 @@ class WriteAheadLog:
         return made
 
     def release_spare(self) -> bool:
-        """Remove the newest spare segment, so that the engine can start on a full disk.
+        """Delete the newest preallocated, unused log segment. This frees space for the storage
+        engine to start on a full disk.
 
         Return False if there is no spare. The next sync reallocates it if possible.
         """
@@ -422,7 +423,8 @@ class WriteAheadLog:
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:
-        """Copy the entries that keep the oldest segment alive to the end of the log.
+        """Copy the still needed entries of the groups that use the oldest segment to the end of the
+        write-ahead log, so that this segment can be deleted.
 
         Return whether entries were copied.
 
@@ -446,7 +448,8 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the groups with entries in the oldest segment, and all segments that they need.
+        """Return the groups whose entries prevent deleting the oldest write-ahead log segment, and
+        all segments that hold needed entries of those groups.
 
         Both are empty unless those segments are a small part of the log.
         """
