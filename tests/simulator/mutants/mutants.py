@@ -368,6 +368,7 @@ MUTANTS = (
         gateway.keep_share_of_failed_call,
         "design: the gRPC server",
         profiles.working_cluster,
+        hint=3,
         scenario="grpc",
     ),
     # Starvation
