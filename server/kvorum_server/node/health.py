@@ -27,6 +27,8 @@ class Health:
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
         self._led_at: float | None = None
         self._is_led = False
+        self.is_stopping = False
+        """Set when a shutdown begins, which is before the replicas learn of it."""
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
         """Cache of the groups placed on this node, with the catalog and index it was built from."""
 
@@ -51,6 +53,7 @@ class Health:
 
     def checks(self) -> tuple[Check, ...]:
         """Return all readiness checks, in the order in which a starting node passes them."""
+        is_stopping = self.is_stopping or self._manager.stopping
         return (
             Check("member", self._membership_failure()),
             Check("leader", "" if self._is_led else "no contact with a leader; is there a quorum?"),
@@ -59,7 +62,7 @@ class Health:
                 "writes are refused until disk space is freed" if self._manager.disk_full else "",
             ),
             Check("state", ", ".join(self._incomplete())),
-            Check("running", "the node is shutting down" if self._manager.stopping else ""),
+            Check("running", "the node is shutting down" if is_stopping else ""),
         )
 
     def _membership_failure(self) -> str:

@@ -366,6 +366,7 @@ class Node:
         """Shut down gracefully. Called on SIGTERM and SIGINT."""
         if self._handover is None:
             self._log.info("stopping")
+            self._health.is_stopping = True
             self._handover = self._loop.create_task(self._hand_over())
             self._handover.add_done_callback(self._task_ended)
 

@@ -168,3 +168,10 @@ async def test_shutdown_does_not_wait_for_a_caller_that_never_reads(tmp_path: Pa
         setup.node.begin_stop()
         await asyncio.wait_for(asyncio.shield(setup.node._stopped), 10)
         assert (await ending_of(scan))[0] == "UNAVAILABLE"
+
+
+async def test_readiness_fails_as_soon_as_the_shutdown_begins(tmp_path: Path) -> None:
+    async with local_node(tmp_path) as node:
+        node.begin_stop()
+        failures = {check.name: check.failure for check in node._health.checks()}
+        assert failures["running"] == "the node is shutting down"
