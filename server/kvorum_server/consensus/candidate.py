@@ -68,7 +68,10 @@ class Candidate:
                 return
 
     def count(self, replica: ReplicaId, granted: bool) -> None:
-        """Record a response, and act on the outcome once the election is decided."""
+        """Record whether `replica` granted its vote, and act if that decides the election. A loss
+        makes this replica a follower, a won pre-vote starts the real election, and a won election
+        leads to leadership.
+        """
         core = self.core
         assert core.state is self, "a stale candidate must not count votes"
         self.tally.record(replica, granted)

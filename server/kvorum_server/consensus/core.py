@@ -234,7 +234,8 @@ class ConsensusCore:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a configuration entry, which takes effect immediately.
+        """Append a log entry that changes the group's members to `configuration`. The change takes
+        effect when it is appended, not when it is committed.
 
         The change is rejected until the previous configuration and an entry of the leader's term
         are committed. Without the second condition, two leaders could change the same configuration
@@ -350,7 +351,8 @@ class ConsensusCore:
             self.become_follower(self.term, None, "the state is lost")
 
     def rebuild(self, meta: SnapshotMeta) -> bool:
-        """Resume from a state restored at ``meta.index``; later entries are delivered again.
+        """Resume applying entries after a lost state machine was restored from the snapshot that
+        `meta` describes. Committed entries after ``meta.index`` are delivered again.
 
         The caller writes the StateRebuilt record. Return False and change nothing if `meta` is
         older than the start of the log, or newer than the committed and durable entries. In the

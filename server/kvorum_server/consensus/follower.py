@@ -46,7 +46,9 @@ class Follower:
         self._responded_at: int | None = None
 
     def fresh_at(self, applied: int) -> int:
-        """Return the latest time at which the state at `applied` was known to be current, or 0."""
+        """Return the latest time (ms) at which a state machine that has applied the entries up to
+        index `applied` was known to have every committed write. Return 0 if there is no such time.
+        """
         if self._confirmed is not None and self._confirmed[0] <= applied:
             self._fresh_at = max(self._fresh_at, self._confirmed[1])
             self._confirmed = None
@@ -130,7 +132,8 @@ class Follower:
         core.send(source, response)
 
     def handle_heartbeat(self, source: ReplicaId, request: HeartbeatRequest) -> None:
-        """Respond to a heartbeat. Its commit index never exceeds the acknowledged entries.
+        """Advance the commit index to the one in the leader's heartbeat, and respond. The leader
+        never sends a commit index beyond the entries that this follower has acknowledged.
 
         The echoed time is used only if it is between the first response to this leader and now. A
         time from before a restart comes from a different clock.

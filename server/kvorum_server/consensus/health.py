@@ -76,7 +76,9 @@ class ReplicaHealth:
         return has_quorum(self._core.log.configuration, with_space)
 
     def _keeps_up(self, progress: Progress) -> bool:
-        """Return whether a follower acknowledges entries promptly. A new leader assumes so."""
+        """Return whether the follower that `progress` tracks is at most slightly behind the commit
+        index. A follower that is still being probed counts as such until it misses too many probes.
+        """
         if progress.state is ProgressState.PROBE:
             return progress.lost_probes < LOST_PROBES_MAX
         lag = self._core.commit - progress.matched

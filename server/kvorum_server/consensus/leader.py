@@ -153,7 +153,8 @@ class Leader:
         return all(progress.matched == last for progress in self.followers.values())
 
     def _finds_successor(self) -> bool:
-        """Transfer leadership to the most up-to-date voter whose state machine is intact.
+        """Try to transfer leadership to the most up-to-date voter whose state machine is intact.
+        Return True if a transfer started or there is still time to find such a voter.
 
         Called while this leader has no state. Return False if no successor was found in time.
         """
@@ -225,17 +226,22 @@ class Leader:
         return True
 
     def has_state_again(self) -> None:
-        """Resume probing the followers that need a snapshot, once this leader is rebuilt."""
+        """Restart replication to the followers that wait for a snapshot. Called when this leader's
+        lost state machine has been restored, so that it can produce snapshots again.
+        """
         for replica in self.followers:
             self.snapshot_failed(replica)
 
     def all_applied(self) -> None:
-        """Continue a pending leader transfer, now that the whole log is applied."""
+        """Send TimeoutNow to the target of a pending leader transfer, if it has the whole log.
+        Called when this leader has applied all its entries.
+        """
         if self.transferee is not None:
             self._hand_over(self.followers[self.transferee])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """After a failed snapshot transfer, send `target` a probe for the leader's last index.
+        """Handle a failed snapshot transfer to the follower `target`: schedule a probe, an append
+        request that checks whether the follower's log matches up to the leader's last index.
 
         If the follower rejects the probe, its response reveals where its log ends.
         """
@@ -327,7 +333,8 @@ class Leader:
         )
 
     def _end_for(self, progress: Progress) -> int:
-        """Return the last index that may be sent to a follower now.
+        """Return the index of the last log entry that may be sent now to the follower that
+        `progress` tracks.
 
         A learner gets only committed entries. A configuration that it has not seen may need its
         vote, and with entries that no other replica has, it would reject every candidate.
@@ -488,7 +495,8 @@ class Leader:
             progress.round_started_at = progress.sent_at
 
     def _send_round_to_fastest(self) -> None:
-        """Send a read round's heartbeats only to the quorum that confirmed the previous round.
+        """Send the heartbeats that confirm leadership for pending reads only to the followers that
+        confirmed the previous reads. Send them to all followers if those no longer form a quorum.
 
         This saves work on the other followers. They are contacted at the next tick if the round is
         still unconfirmed.
@@ -504,7 +512,8 @@ class Leader:
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
-        """Release the reads of the current round if a quorum has responded.
+        """If a quorum has answered the current round of heartbeats, output the linearizable reads
+        that waited for it as ready to be served.
 
         This also proves that this replica was the leader when the followers sent their earlier
         responses, so its commit index covered everything committed by then.
@@ -541,7 +550,9 @@ class Leader:
             core.step_down()
 
     def _may_serve_reads(self) -> bool:
-        """Return whether an entry of this term is committed, so the commit index is current."""
+        """Return whether this leader may serve linearizable reads. It must first commit an entry of
+        its own term, because its commit index may be stale until then.
+        """
         return self.core.commit >= self.first_index
 
     def _is_stuck(self) -> bool:

@@ -163,7 +163,8 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """Return the (index, term) of the last entry that may match another replica's log.
+        """Return the (index, term) of the last local entry that may also be in another replica's
+        log, given that the other log has an entry of `term` at `index`.
 
         That is the last position up to `index` whose term is at most `term`.
 
@@ -232,7 +233,8 @@ class Log:
         return entries
 
     def confirm(self, index: int, term: int) -> bool:
-        """Mark the write that ended with (`index`, `term`), and all earlier ones, as durable.
+        """Record that the log write whose last entry is (`index`, `term`) is durable, and so are
+        all earlier writes.
 
         Return whether ``durable`` advanced. A write that is not pending, such as one without
         entries, is ignored.

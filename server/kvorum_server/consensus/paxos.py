@@ -27,7 +27,8 @@ replica 2. Replica ids are sequential, and each move of a group to another node 
 
 
 class Paxos:
-    """The Multi-Paxos implementation of ``Elections``. Paxos terms map to this code as follows:
+    """Leader election by Multi-Paxos, an implementation of the ``Elections`` interface. Paxos
+    concepts map to this code as follows:
 
         ballot                     term: (round, replica) in one number, so that each has one owner
         slot                       index
@@ -52,11 +53,14 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return `commit`, which tells voters up to where the candidate's log is complete."""
+        """Return the commit index to put in vote requests, which is `commit` unchanged. Voters use
+        it to determine which entries the candidate may lack.
+        """
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the voter still has every entry that the candidate may lack.
+        """Return whether to accept the candidate that sent `request`: the voter's `log` must still
+        contain every entry that the candidate may have to fetch from it.
 
         If the voter has compacted such entries, the candidate needs a snapshot and is rejected. A
         candidate that Raft would accept is always accepted.
@@ -122,7 +126,9 @@ class LogRecovery(Candidate):
         """The most recently requested position."""
 
     def tick(self) -> bool:
-        """Resend the request in case it was lost, or campaign again after the timeout."""
+        """Periodically resend the request for the voter's log entries, in case it was lost. After
+        the election timeout, campaign again. Return whether the tick caused any work.
+        """
         core = self.core
         if core.elapsed >= core.timeout:
             return super().tick()
@@ -132,12 +138,16 @@ class LogRecovery(Candidate):
         return False
 
     def request_entries(self, index: int, term: int) -> None:
-        """Request the voter's entries after (`index`, `term`), the last possible log match."""
+        """Request log entries from the voter with the most up-to-date log, starting after (`index`,
+        `term`), the last entry that the two logs may have in common.
+        """
         self._requested = (index, term)
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a vote or the fetched log entries. Become the leader once all are durable."""
+        """Handle a late vote, or the log entries fetched from a voter. Become the leader once the
+        fetched entries are durable.
+        """
         match message:
             case LogResponse() if source == self._voter:
                 self._take_over(message)

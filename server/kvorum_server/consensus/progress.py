@@ -77,7 +77,9 @@ class Progress:
                 return False
 
     def sent(self, last_index: int) -> None:
-        """Record a sent request that ends at `last_index` (``next_index - 1`` if it is empty)."""
+        """Record that an append request with entries up to `last_index` was sent to the follower.
+        For a request without entries, `last_index` is ``next_index - 1``.
+        """
         assert self.state is not ProgressState.SNAPSHOT, "nothing is sent during a snapshot"
         assert last_index >= self.next_index - 1, "requests must be sent in log order"
         if self.state is ProgressState.PROBE:
@@ -123,7 +125,9 @@ class Progress:
             self.become_probe(max(self.matched, min(refused_index - 1, agreement)) + 1)
 
     def become_probe(self, next_index: int) -> None:
-        """Switch to PROBE, with `next_index` as the next guess."""
+        """Switch to the PROBE state, in which the leader searches for the end of the follower's
+        matching log. `next_index` is the first entry to try sending.
+        """
         assert next_index > self.matched, "next_index must be greater than matched"
         self._become(ProgressState.PROBE)
         self.next_index = next_index

@@ -23,7 +23,9 @@ class Raft:
         return term + 1
 
     def commit_to_send(self, commit: int) -> int:
-        """Return 0: a Raft vote request needs no commit index, as voters compare last entries."""
+        """Return 0 as the commit index to put in vote requests. Raft voters do not need it, because
+        they compare only the last entries of the logs.
+        """
         return 0
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:

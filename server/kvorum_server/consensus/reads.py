@@ -14,7 +14,9 @@ from kvorum_server.types import NO_ROUND, Configuration, ReadRound, ReplicaId
 
 @dataclass(slots=True)
 class ReadRounds:
-    """The read rounds of one replica, across all its terms since the process started.
+    """Tracks one replica's read rounds, across all its terms since the process started. A read
+    round is an exchange of heartbeats with a quorum that confirms leadership before linearizable
+    reads are served (Raft's ReadIndex).
 
     One round is in flight at a time. Reads that arrive meanwhile share the next round, so under
     load one round serves a batch. Every heartbeat carries the current round, so a lost heartbeat
@@ -34,7 +36,9 @@ class ReadRounds:
     _acknowledged: set[ReplicaId] = field(default_factory=set)
 
     def queue(self, token: int) -> None:
-        """Queue a read for the next round, whose heartbeats are sent after the read arrived."""
+        """Queue the read identified by `token` for the next round of heartbeats. A round that is
+        already in flight started before the read arrived, so it cannot confirm leadership for it.
+        """
         self._waiting.append(token)
 
     def can_start(self) -> bool:
@@ -51,7 +55,9 @@ class ReadRounds:
         return bool(self._in_flight)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Start a round for all queued reads, with the leader's own acknowledgement counted.
+        """Start a round of heartbeats that confirms leadership for all queued reads, and return its
+        id. The reads will wait for the commit index `commit`. `leader` counts as the first
+        response.
 
         The leader must have committed an entry of its own term. Before that, its commit index may
         be behind what its predecessor acknowledged (etcd issue 7331).
@@ -76,7 +82,9 @@ class ReadRounds:
             self._acknowledged.add(replica)
 
     def confirmed(self, configuration: Configuration) -> list[ReadReady]:
-        """If a quorum has responded, end the round and return its reads."""
+        """If a quorum has answered the current round of heartbeats, end the round and return the
+        reads that it confirmed. Otherwise return an empty list.
+        """
         if self.round is NO_ROUND or not has_quorum(configuration, self._acknowledged):
             return []
         if self._in_flight:

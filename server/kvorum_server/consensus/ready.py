@@ -32,7 +32,8 @@ class Randomness(Protocol):
 
 @dataclass(slots=True)
 class ReadReady:
-    """The reads of ``token`` may be served once ``index`` is applied.
+    """Permission to serve a batch of linearizable reads once the log is applied up to ``index``.
+    ``token`` is the id under which the batch was queued.
 
     If ``index`` is None, leadership was lost and the reads must be rejected.
     """

@@ -306,7 +306,9 @@ class Admission:
             )
 
     def _range(self, key: bytes, range_end: bytes) -> None:
-        """Validate a range. Each end may be one byte longer than a key, to express key + 0x00."""
+        """Raise Rejection unless [`key`, `range_end`) is a valid key range. Both bounds may exceed
+        the key size limit by one byte, because the successor of a key is that key plus a zero byte.
+        """
         if not key and not range_end:
             raise _invalid("the key is empty")
         if not range_end and self._tokens is not None:

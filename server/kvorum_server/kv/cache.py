@@ -34,7 +34,9 @@ class RowCache:
         self._young_bytes = 0
 
     def find(self, key: bytes, missing: bytes | None = None) -> bytes | None:
-        """Return the row, None if it is cached as absent, or `missing` if it is not cached."""
+        """Return the cached value for `key`, or None if the cache records that the key does not
+        exist. Return the default `missing` if the cache knows nothing about the key.
+        """
         row = self._young.get(key, missing)
         if row is not missing:
             return row

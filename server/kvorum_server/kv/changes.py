@@ -69,7 +69,9 @@ class Changes:
         self.oldest_revision = self._versions.compacted_revision + 1
 
     def ignore(self) -> None:
-        """Stop keeping events in memory, because no watches are left."""
+        """Stop buffering recent watch events in memory. Called when the group's last watch has
+        ended.
+        """
         self._versions.recent, self._versions.replaced = None, {}
 
     def since(self, position: Position) -> Iterator[Change]:

@@ -87,7 +87,8 @@ class Cleaner:
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Clean up the history rows for each event in `row`, and return the number of events.
+        """Delete the old key versions that compaction has made unreadable, for each watch event
+        stored in `row`. Return the number of events.
 
         Let C be `compacted_revision`. For an event (key, r) that superseded revision p:
 
@@ -140,7 +141,9 @@ class Retention:
                 self.note(EVENT_ROW.unpack_from(row[1])[0], last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
-        """Record that the group was at `revision` at log time `stamp` (ms)."""
+        """Record that the group was at `revision` when its clock read `stamp` milliseconds. These
+        samples are used to estimate the age of revisions.
+        """
         samples, age_ms = self._samples, self._age_ms
         if not age_ms:
             return

@@ -85,7 +85,9 @@ class Decisions:
             self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Remove the groups that have applied a transaction's outcome from its unfinished list."""
+        """Record that the groups listed in `settle` have applied a transaction's outcome, by
+        removing them from the participants that still have to be notified.
+        """
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:
             identity, outcome, since, participants = decision

@@ -25,7 +25,9 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether a range in this set contains any key or range start of `other`."""
+        """Return whether any range in this set contains a single key of `other`, or the first key
+        of one of the ranges of `other`.
+        """
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
             or any(is_in_range(first, start, end) for first, _ in other.ranges)
@@ -79,7 +81,7 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
 
 
 def _is_point_write(write: Operation) -> bool:
-    """Return whether `write` changes a single key.
+    """Return whether `write` is a put, delete or increment, each of which changes exactly one key.
 
     Validation rejects any other write in a transaction, but it runs later.
     """

@@ -110,7 +110,8 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the revision at which a group continues after restoring a backup at revision `held`.
+    """Return the revision at which a restored group starts. `held` is the group's revision in the
+    backup.
 
     This is `now`, a lower bound such as the current time, or ``held + bump`` if `now` is not
     greater than `held`.

@@ -42,7 +42,9 @@ lease gains.
 
 
 def timestamp_command() -> Submission:
-    """Return a command without effect, whose entry records the log time. Every release knows it."""
+    """Return a no-op command whose only purpose is to store the group's current time in a log
+    entry. It is an empty lease keep-alive, which older releases can apply too.
+    """
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
 
@@ -244,7 +246,8 @@ class LeaseTable:
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection unless a key may be attached to the lease `identity`.
+        """Raise Rejection if a key cannot be attached to the lease with the id `identity`: the
+        lease is missing, expired, revoked, full, or private to another key.
 
         `present_lease` is the lease that the key has now.
         """
@@ -311,7 +314,8 @@ class LeaseTable:
     # --- Expiry ---
 
     def due(self, log_time: int) -> list[int]:
-        """Return the leases that have expired or are being revoked, up to one command's limit.
+        """Return the ids of the leases that have expired at `log_time` or are being revoked. The
+        list is limited to the number that one expiry command may delete.
 
         Later calls return them again, because the proposal to delete them may be lost.
         """
@@ -333,7 +337,9 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease`, or delete it if it has no keys and is ending or private to one key."""
+        """Store `lease` under the id `identity`. Delete it instead if it has no keys left and it
+        has expired, was revoked, or was created only for the TTL of a single key.
+        """
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 
@@ -365,7 +371,8 @@ class LeaseTable:
             self._overlay.put(row_key, row)
 
     def _rebuild_heap(self) -> None:
-        """Rebuild the deadline heap from the existing leases.
+        """Rebuild the heap that orders leases by expiry time, dropping the entries of deleted
+        leases.
 
         The heap has an entry for each lease, at or before its deadline. Renewals do not update it;
         ``due`` reinserts an entry that comes up early. It is rebuilt when more than half of its

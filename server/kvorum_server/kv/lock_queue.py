@@ -86,11 +86,15 @@ class QueueEntry:
 
     @property
     def is_reservation(self) -> bool:
-        """Whether this entry is a transaction's reservation of keys, and not a blocked request."""
+        """Whether this queue entry is a reservation: a transaction's advance claim on the keys that
+        it will use. Otherwise it is a request that was blocked by a lock.
+        """
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Keep a blocked request in the queue until its client's next retry is expected."""
+        """Postpone the expiry of this queue entry until the blocked client is expected to have
+        retried: by `intervals` times the delay between its last two attempts, within fixed bounds.
+        """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
         )
@@ -139,7 +143,9 @@ class LockQueue:
         return self._waiters > 0
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
-        """Queue a command that was blocked by a lock, or dequeue it once it has completed."""
+        """Update the queue of requests that wait for locked keys from the encoded `result` of
+        `command`. Add the command if a lock blocked it, and remove it once it has completed.
+        """
         footprint = footprint_of_command(command)
         if footprint is None:
             return
@@ -174,7 +180,8 @@ class LockQueue:
             entry.extend(log_time)
 
     def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
-        """Return whether a conflicting lock is so old that its client has probably crashed.
+        """Return whether the keys in `footprint` conflict with a lock that has been held for so
+        long that the client of its transaction has probably crashed.
 
         Priority would not help the request, and it would block others until the lock times out.
         """
@@ -246,7 +253,10 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether the transaction that reserved the keys in `entry` may use them now."""
+        """Return whether the transaction whose key reservation is `entry` may continue: no
+        conflicting request is ahead of it. With `activate`, the keys must also be unlocked, and the
+        log entries that preceded its turn must be applied.
+        """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
         elif entry.barrier is None:
@@ -270,7 +280,9 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether no conflicting reservation has arrived before ``own``."""
+        """Return whether the queue entry `own` arrived before all unexpired reservations that
+        conflict with its keys. Always true for a backup.
+        """
         return own.footprint.is_backup or not any(
             entry.is_reservation
             and entry.position < own.position
@@ -280,14 +292,17 @@ class LockQueue:
         )
 
     def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether a conflicting blocked request or active reservation is ahead of `own`."""
+        """Return whether the queue entry `own` must wait for an entry with higher priority and
+        conflicting keys, either a blocked request or an active reservation.
+        """
         return any(
             own.footprint.conflicts_with(entry.footprint)
             for entry in self._ahead(own.footprint, own, log_time)
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that `own` is now first for its keys, and must wait until `last_index` is applied.
+        """Record that the queue entry `own` no longer has a conflicting entry ahead of it. It may
+        use its keys once the log is applied up to `last_index`.
 
         Conflicting queue entries that have expired lose their priority.
         """
@@ -298,7 +313,9 @@ class LockQueue:
                 entry.rank = entry.first_rank = 0
 
     def _is_unlocked(self, entry: QueueEntry) -> bool:
-        """Return whether no lock conflicts with the keys of `entry`."""
+        """Return whether the request queued as `entry` could read and write its keys now without
+        being blocked by a transaction's lock.
+        """
         (reads, writes, _), locks = entry.footprint, self._locks
         return (
             all(map(locks.may_read, reads.keys))
@@ -307,7 +324,9 @@ class LockQueue:
         )
 
     def release(self, ticket: bytes) -> None:
-        """End the reservation with this ticket, if any."""
+        """Release the keys that a transaction has reserved. `ticket` is the id of the reservation;
+        an unknown id is ignored.
+        """
         entry = self._entries.get(ticket)
         if entry is not None and not entry.is_released:
             # The entry stays until it expires, so that a delayed request cannot create it again.
@@ -315,7 +334,9 @@ class LockQueue:
             entry.is_released = True
 
     def is_reserved(self, ticket: bytes, log_time: int) -> bool:
-        """Return whether the reservation with this ticket is in force."""
+        """Return whether the key reservation with the id `ticket` exists, is not released, and has
+        not expired at `log_time`.
+        """
         entry = self._entries.get(ticket)
         return entry is not None and not entry.is_released and log_time <= entry.until
 
@@ -343,7 +364,10 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the queue entry of the transaction or request that sent a command, if any."""
+        """Return the queue entry that belongs to `submission`: its transaction's key reservation,
+        or else the blocked request with the same keys (`footprint`). Return None if there is
+        neither.
+        """
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
@@ -356,7 +380,9 @@ class LockQueue:
     def _ahead(
         self, footprint: Footprint, own: QueueEntry | None, log_time: int
     ) -> Iterable[QueueEntry]:
-        """Yield the queue entries with priority over `own` that may use a key in `footprint`."""
+        """Yield the unexpired queue entries that may use a key in `footprint` and have priority
+        over the entry `own`. If `own` is None, compare with a request that has just arrived.
+        """
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
         if footprint.is_backup:
@@ -426,7 +452,8 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether transactions must wait for `command` after a lock has blocked it.
+    """Return whether `command`, which a lock has blocked, gets priority over transactions that try
+    to lock its keys later. `level` is the cluster's feature level.
 
     If so, they cannot acquire new locks on its keys before it is retried.
     """

@@ -85,7 +85,8 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether a read that first arrived at log time `asked_at` may read `key` now.
+        """Return whether `key` may be read now: it has no write lock, or the lock was acquired
+        after `asked_at`, the time (ms, on the group's clock) at which the read first arrived.
 
         An exclusive lock blocks readers because its transaction may already be committed in another
         group, and a client that knows this must not read the old value. A single-key read ignores
@@ -116,12 +117,16 @@ class LockTable:
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
     def written_since(self, start: bytes, range_end: bytes) -> int:
-        """Return the log time at which the oldest write lock in the range was acquired."""
+        """Return when the oldest write lock on a key in [`start`, `range_end`) was acquired, in
+        milliseconds on the group's clock. The range must contain such a lock.
+        """
         writers = self._writers.items()
         return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
 
     def prepared_until(self, log_time: int) -> Iterator[TransactionPart]:
-        """Yield the locks of the transactions that prepared at or before ``log_time``."""
+        """Yield the locked reads and writes of each transaction that acquired its locks at or
+        before `log_time` (ms).
+        """
         for number, since in self._since.items():
             if since > log_time:
                 return
@@ -171,7 +176,9 @@ def locked() -> Rejection:
 
 
 def yielded() -> Rejection:
-    """Return the LOCKED error for a command whose keys an earlier request is waiting for."""
+    """Return the LOCKED error that makes a command retry later, because an earlier request is
+    waiting for the same keys and has priority.
+    """
     rejection = Rejection(
         ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again"
     )

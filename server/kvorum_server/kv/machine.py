@@ -197,7 +197,9 @@ class KvMachine:
         return handlers
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return an error if `submission` must not enter the log, else None."""
+        """Validate the command `submission` before it is appended to the log. Return the error that
+        rejects it, or None if it is valid.
+        """
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
@@ -298,7 +300,8 @@ class KvMachine:
         return results
 
     def _with_range_limit(self, result: Result) -> Result:
-        """Add the limit's value to a RANGE_TOO_LARGE error before it is sent to the client.
+        """Return `result` for the client. If it is a RANGE_TOO_LARGE error, first append the
+        configured value of ``range_keys_max`` to its message.
 
         Sessions store the result without it, because stored results must be identical across
         releases.
@@ -395,9 +398,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Raise the revision above all revisions and fencing tokens of the original cluster.
-
-        The original cluster is the one from which this cluster got its data.
+        """Advance the group's revision to at least ``command.revision``, so that new revisions and
+        fencing tokens exceed all those of the cluster from which this cluster's data was copied.
 
         The skipped revisions count as compacted.
         """
@@ -409,7 +411,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Request a hash of the state for a consistency check, by setting ``hash_due``."""
+        """Apply the command that starts a consistency check: set ``hash_due``, so that the replica
+        hashes its data. A command for another hash format starts no check.
+        """
         self.hash_due = command.format == HASH_FORMAT
         result = Result()
         result.done.SetInParent()

@@ -124,7 +124,9 @@ class Versions:
         self._stamp = stamp
 
     def finish_entry(self) -> None:
-        """Store the watch events of the applied log entry, in one row per 64 KiB."""
+        """Write the watch events that the current log entry produced to storage, split into rows of
+        about 64 KiB.
+        """
         assert not self._changed, "the entry has uncommitted writes"
         assert self._undo is None, "a transaction is still open"
         if not self._chunks[0]:

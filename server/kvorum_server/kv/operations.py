@@ -217,7 +217,8 @@ class Operations:
         result.done.SetInParent()
 
     def _end_lease(self, identity: int, budget: Budget, *, whole: bool = False) -> int:
-        """Delete a lease's keys, up to `budget`, and return how many were deleted.
+        """Delete the keys attached to the lease with the id `identity`, as many as `budget` allows,
+        and return their number. The lease is deleted with its last key.
 
         Locked keys remain, and so does the lease, until their transaction finishes. With `whole`, a
         locked key raises LOCKED instead.
@@ -244,7 +245,9 @@ class Operations:
             self._locks.check_read_range(compare.key, compare.range_end)
 
     def range(self, query: Range, result: Result, budget: Budget) -> None:
-        """Inside a txn, read a range at the current revision or one key at a past revision."""
+        """Run a range read that is part of a txn, and store the items in `result`. If `query` names
+        a past revision, it may read only a single key.
+        """
         versions = self._versions
         if query.revision:
             if query.range_end:
@@ -301,7 +304,9 @@ def compacted(versions: Versions, revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Count a returned previous value against the response size limit, or raise Rejection."""
+    """Subtract the size of `version`, a key's previous value that the txn returns, from the
+    response size left in `budget`. Raise Rejection if it does not fit.
+    """
     if not budget.take(len(version)):
         raise Rejection(
             ErrorCode.LIMIT_EXCEEDED,

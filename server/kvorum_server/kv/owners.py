@@ -30,7 +30,7 @@ class Owners:
             self.by_user.setdefault(target, set()).add(identity)
 
     def count(self, user: int) -> int:
-        """Return how many ids `user` owns."""
+        """Return the number of sessions or leases in this index that belong to `user`."""
         return len(self.by_user.get(user, ()))
 
     def owned_by(self, users: Iterable[int]) -> Iterator[tuple[int, int]]:

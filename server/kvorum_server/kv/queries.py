@@ -124,7 +124,8 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Raise LOCKED if a stale read's keys have been locked since ``query.asked_at`` or earlier.
+        """Raise LOCKED if a key that `query` reads has a write lock that was acquired at or before
+        ``query.asked_at``. Used for stale reads; `arm` is the kind of query, such as "get".
 
         Transactions that prepared later are ignored, because they were not committed at that time.
         """
@@ -202,7 +203,8 @@ class Queries:
         return scan.advance() or scan
 
     def _remember_count(self) -> Callable[[Result], None]:
-        """Return a callback that caches the total number of keys once a scan has counted it.
+        """Return a callback that takes the result of a scan that counted all keys of the group, and
+        caches that count.
 
         Later counts add the net number of new keys to the cached value instead of scanning.
         """

@@ -33,7 +33,9 @@ class Rejection(Exception):
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:
-        """Return the encoded Result that every replica stores for an entry of feature `level`."""
+        """Return this error as an encoded Result, which must be identical on all replicas. If the
+        log entry's feature level `level` predates the current wording, use the legacy message.
+        """
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:
             result.error.message = self._legacy_message

@@ -67,7 +67,8 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the name under which a request is stored.
+    """Return the identifier under which the result of `request` is stored: the request id, combined
+    with the user number `user` unless that is 0.
 
     A name that includes a user is longer than any plain id, so no id can be crafted to read another
     user's result.
@@ -145,7 +146,8 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _answer_to_any_user(self, request: RequestId) -> bytes | None:
-        """Return the result that any user has stored under this request id, or None.
+        """Return the stored result of an earlier run of `request`, regardless of which user sent
+        it, or None if there is none.
 
         This serves a request that is retried after auth was disabled.
         """

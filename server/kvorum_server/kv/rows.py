@@ -111,7 +111,9 @@ TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """Return the owning user's number from offset `end` of `row`, or 0 if the row ends there."""
+    """Return the user number of the owner, which is stored in `row` after the other fields, at
+    offset `end`. Return 0 (no owner) if the row ends at that offset.
+    """
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 
 

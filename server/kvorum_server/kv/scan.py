@@ -57,7 +57,9 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return the number of keys and items charged so far."""
+        """Return how much of this budget is used: the number of keys processed plus the number of
+        items returned. `config` holds the initial limits.
+        """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left
 
@@ -81,7 +83,9 @@ class Page:
         self._limit_left = query.limit if query.limit and not query.count_only else -1
 
     def take(self, escaped: bytes, version: bytes) -> bool:
-        """Add a row. If the page is full, set ``next_key`` to this key and return False."""
+        """Add a key (`escaped`, in its storage encoding) and its `version` to this page of range
+        results, and return True. If the page is full, set ``next_key`` to the key and return False.
+        """
         answer = self.result.range
         size = 0
         if not self._count_only:
@@ -97,7 +101,9 @@ class Page:
 
 
 class RangeScan:
-    """A range query in progress. Implements ``RunningScan``."""
+    """A range query that reads an engine snapshot in several steps, so that a large range does not
+    block the node. Implements the ``RunningScan`` interface.
+    """
 
     __slots__ = ("_on_done", "_page", "_rows", "_slice_rows", "_snapshot")
 
@@ -118,7 +124,9 @@ class RangeScan:
         self._slice_rows = slice_rows
 
     def advance(self) -> Result | None:
-        """Read the next batch of rows. Return the result if the scan is complete, else None."""
+        """Read the next batch of keys in the range. Return the query's result if the scan is
+        complete, or None if another call is needed.
+        """
         rows_left = self._slice_rows
         for found in self._rows:
             if found is not None and not self._page.take(*found):

@@ -72,7 +72,9 @@ NO_POSITION = encoded_error(
 
 
 class Session:
-    """One client's session in one group."""
+    """One client's session in one group. It caches the results of the client's commands by sequence
+    number, so that a retry is not applied twice.
+    """
 
     __slots__ = (
         "acknowledged_below",
@@ -272,7 +274,8 @@ class SessionTable:
         return self._stamp - session.last_stamp > self._idle_ms
 
     def _write(self, session: Session) -> None:
-        """Write the session's row for this entry and delete obsolete rows.
+        """Store the results that the current log entry added to `session` in a new storage row, and
+        delete the session's rows that hold only acknowledged results.
 
         A session gets a row for every entry that uses it. The newest row is always kept, because it
         records the last use. An older row is obsolete once all its sequences are acknowledged. Rows

@@ -37,7 +37,8 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """The state of an inquiry into whether a pre-committed transaction has committed elsewhere.
+    """Tracks the queries by which this group finds out whether a three-phase transaction,
+    pre-committed here, has committed in any other group.
 
     The inquiry starts when another participant (``group``) has no record of the transaction.
 
@@ -52,7 +53,9 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts the transaction, or None if it may have committed."""
+        """Return the command that aborts the transaction of `phase`, once all other participants
+        have ruled out that it committed. Until then, return None.
+        """
         if self.pending:
             return None
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
@@ -123,7 +126,9 @@ class Phases:
             self._put(phase)
 
     def confirm(self, number: bytes, group: GroupId) -> bool:
-        """Record that `group` has pre-committed. Return whether all participants have."""
+        """Record that the participant `group` has completed the pre-commit phase of the transaction
+        `number`. Return whether all participants have now done so.
+        """
         assert self.has_pre_committed(number), "this group must pre-commit first"
         phase = self._copy(number)
         if group not in phase.confirmed:

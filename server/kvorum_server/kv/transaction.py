@@ -360,7 +360,8 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Return the outcome of an unrecorded transaction, which is PENDING until its deadline.
+        """Return the outcome of a transaction for which no decision is stored: PENDING until its
+        deadline, then ABORTED, and FORGOTTEN once outcomes of that age are no longer kept.
 
         A transaction whose deadline exceeds ``transaction_ms_max`` is aborted at the first query.
         The abort is recorded, so that a later decision cannot commit it.

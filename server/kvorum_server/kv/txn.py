@@ -139,7 +139,9 @@ class TxnExecution:
     # --- Branch selection ---
 
     def _choose(self, txn: Txn) -> Path:
-        """Evaluate the compares, including nested ones on the chosen path, before any write."""
+        """Return which branch (success or failure) `txn` takes, and likewise for each txn nested in
+        that branch. All compares are evaluated before any write runs.
+        """
         succeeded = all(self._holds(compare) for compare in txn.compares)
         nested = tuple(
             self._choose(operation.txn)

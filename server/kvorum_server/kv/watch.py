@@ -55,7 +55,8 @@ class GroupWatch:
 
 @dataclass(slots=True, eq=False)
 class Subscribers:
-    """Watches with the same position, range and options, and the events queued for them.
+    """A set of watches that receive identical events, and the events queued for them. They have the
+    same key range and options, and are at the same point in the event history.
 
     Their events are encoded and batched only once. Each watch adds only its id, so ten thousand
     watches on one range cost little more than one.
@@ -67,17 +68,20 @@ class Subscribers:
 
     @property
     def key(self) -> bytes:
-        """The first key of the range, for ``WatchIndex``."""
+        """The first key of the watched range. ``WatchIndex`` uses it to look up watches by key."""
         return self.watch_filter.key
 
     @property
     def range_end(self) -> bytes:
-        """The end of the range, for ``WatchIndex``."""
+        """The exclusive end of the watched range, or empty for a single key. ``WatchIndex`` uses it
+        to look up watches by key.
+        """
         return self.watch_filter.range_end
 
 
 class WatchGroup:
-    """Watches that have received all events before ``position``.
+    """A set of watches that advance through the event history together. Each has received all its
+    events before ``position``, a point in that history.
 
     If the position is in the future, the group waits until the history reaches it.
     """
@@ -103,7 +107,9 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """Remove `watch`, and save this watch group's position in it so that it can resume."""
+        """Remove `watch` from this set of watches. Store the set's current position in the event
+        history in `watch`, so that it can resume from there.
+        """
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
         if not subscribers.watches:
@@ -168,7 +174,9 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
 
 
 class GroupWatches:
-    """All watches of a group. ``members`` includes the parked (paused) ones."""
+    """All watches that this node serves for one consensus group. The ``members`` attribute includes
+    paused watches.
+    """
 
     __slots__ = ("_positions", "_queued", "_watch_groups", "members")
 
@@ -191,7 +199,9 @@ class GroupWatches:
         del self.members[watch]
 
     def join(self, watch: GroupWatch) -> None:
-        """Resume a paused watch from its position."""
+        """Start or resume delivering events to the paused `watch`, from its saved position in the
+        event history.
+        """
         assert watch.watch_group is None, "the watch is already in a watch group"
         watch_group = self._watch_groups.get(watch.position)
         if watch_group is None:
@@ -276,7 +286,9 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the event position of the nearest watch group that is ahead of `watch_group`."""
+        """Return the position in the event history of the next set of watches ahead of
+        `watch_group`, or NOWHERE if none is ahead.
+        """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 

@@ -18,7 +18,7 @@ class WatchedRange(Protocol):
 
     @property
     def key(self) -> bytes:
-        """The first key."""
+        """The first key of the watched range."""
         ...
 
     @property
@@ -39,13 +39,16 @@ class Span(Generic[AnyWatcher]):
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Return whether the span ends after `key`."""
+        """Return whether this key range extends beyond `key`: its end is unbounded or greater than
+        `key`.
+        """
         return not self.end or key < self.end
 
 
 @dataclass(slots=True)
 class IntervalNode(Generic[AnyWatcher]):
-    """The spans that contain ``centre``, and the subtrees of the spans below and above it.
+    """A node of an interval tree of key ranges (spans). It holds the ranges that contain the key
+    ``centre``, and two subtrees for the ranges entirely below and above that key.
 
     The spans are sorted both by start and by end. A lookup follows one path down the tree and
     examines only matching spans, plus one per node.

@@ -116,7 +116,9 @@ class Access:
 
     @property
     def log_time(self) -> int:
-        """The catalog's log time in milliseconds."""
+        """The cluster's clock in milliseconds, according to this node's replica of the catalog (the
+        metadata group). It is 0 if the node has no such replica.
+        """
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.log_time
 

@@ -135,7 +135,9 @@ class Balancing:
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
-        """Forget any planned or failed leader transfer of `group`, because none is needed."""
+        """Leave the leadership of `group` where it is: forget any planned or failed attempt to
+        transfer it.
+        """
         self._healthy_since.pop(group, None)
         self._failed_transfers.pop(group, None)
 

@@ -40,7 +40,10 @@ def fair_share(sizes: Sequence[int], budget: int) -> int:
 
 
 class Checkpoints:
-    """The flushes and checkpoints of one node. ``replicas`` is the ReplicaManager's table."""
+    """Schedules a node's storage engine flushes and checkpoints. A checkpoint makes the applied
+    state durable, so that the logs can be compacted. ``replicas`` maps groups to the node's
+    replicas.
+    """
 
     def __init__(self, config: Config, replicas: Mapping[GroupId, "Replica"]) -> None:
         self._config = config
@@ -151,7 +154,9 @@ class Checkpoints:
         return self._last_flush
 
     def done(self, flush: int, outbox: Outbox) -> None:
-        """Run the actions that waited for `flush`."""
+        """Handle the completion of the storage engine flush with the number `flush`: run the
+        callbacks that waited for it.
+        """
         assert flush == self._last_flush, "only one flush may run at a time"
         assert self._in_flight is not None, "no flush is running"
         actions, self._in_flight = self._in_flight, None

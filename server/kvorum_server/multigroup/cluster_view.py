@@ -14,7 +14,9 @@ from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, Replica
 
 
 class ClusterView:
-    """A view of the cluster from one node. ``replicas`` is the ReplicaManager's table."""
+    """Looks up the cluster's members, addresses and leaders as one node knows them. ``replicas`` is
+    the live mapping from groups to that node's replicas.
+    """
 
     def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:
         self._replicas = replicas
@@ -38,7 +40,9 @@ class ClusterView:
 
     @property
     def catalog_index(self) -> int:
-        """The catalog's applied index on this node; 0 = nothing applied."""
+        """The index of the last log entry that this node's replica of the catalog (the metadata
+        group) has applied, or 0 if there is none.
+        """
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.applied[0]
 
@@ -74,7 +78,8 @@ class ClusterView:
         return [identity for identity in seats if identity in present] + leaving
 
     def contacts(self) -> tuple[Contact, ...]:
-        """Return all members including this node, or nothing if it has no catalog.
+        """Return the address, name and id of every cluster member, including this node. The result
+        is empty if this node has no usable replica of the catalog (the metadata group).
 
         Leaving members come first, because a replacement may already use their name and address.
         """
@@ -101,11 +106,13 @@ class ClusterView:
         return replica.identity_of(replica.consensus.leader)
 
     def leaders(self) -> dict[GroupId, ReplicaId | None]:
-        """Return the leader of each local group. Polled every tick to detect leader changes."""
+        """Return the known leader, or None, of each group that has a replica on this node. The node
+        polls this every tick to detect leader changes.
+        """
         return {group: replica.consensus.leader for group, replica in self._replicas.items()}
 
     def at(self, address: str) -> NodeId | None:
-        """Return the member that listens at `address`, or None."""
+        """Return the id of the cluster node that listens at `address`, or None if there is none."""
         known = self.addresses().items()
         return next((identity for identity, (_, other) in known if other == address), None)
 

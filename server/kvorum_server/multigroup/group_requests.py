@@ -174,7 +174,9 @@ class GroupRequests:
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Pick, round robin, a connected node other than `tried` with a replica of `group`."""
+        """Return a connected node that has a replica of `group`, other than the node `tried`, or
+        None if there is none. The choice rotates between requests.
+        """
         holders = self._directory.holders(group)
         reachable = [one for one in holders if one != tried and one in self._peers]
         return reachable[self._last_number % len(reachable)] if reachable else None

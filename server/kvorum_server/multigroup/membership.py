@@ -63,7 +63,9 @@ ONLY_PARTITION: GroupId = 1
 
 
 class SecretSource(Protocol):
-    """A ``random.SystemRandom``, or a seeded ``random.Random`` in the simulator."""
+    """A source of random bytes for secrets: a ``random.SystemRandom`` in production, or a seeded
+    ``random.Random`` in the simulator.
+    """
 
     def randbytes(self, count: int, /) -> bytes:
         """Return `count` unpredictable bytes."""
@@ -153,12 +155,16 @@ class MembershipManager:
         return (self._checked_at // every + 1) * every
 
     def advance(self, ticks: int) -> None:
-        """Advance the tick count by `ticks` skipped ticks, in which no membership check was due."""
+        """Add `ticks` to the tick count without running membership checks. Used for ticks that an
+        idle node slept through, in which no check was due.
+        """
         self._ticks += ticks
         self._balancing.tick(ticks)
 
     def _reconcile(self, replica: Replica, outbox: Outbox) -> None:
-        """On the leader: propose the next change towards the group's desired members."""
+        """If the members of the group that `replica` leads differ from those that the catalog
+        assigns to it, propose the next membership change that reduces the difference.
+        """
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
         if catalog is None:
@@ -216,7 +222,9 @@ class MembershipManager:
                     self._balancing.stop_planning()
 
     def _successor(self, replica: Replica, catalog: CatalogMachine) -> NodeId | None:
-        """Return the node that should take over a group led by this node, or None."""
+        """Return the node to which `replica` should transfer its leadership, or None if it is not
+        the leader or should remain the leader.
+        """
         roster = catalog.roster
         if not replica.is_leader or (replica.group == CATALOG_GROUP) == roster.is_spread:
             return None
@@ -241,7 +249,10 @@ class MembershipManager:
                 )
 
     def _report(self, replica: Replica, outbox: Outbox) -> None:
-        """Report the group's members to the catalog, unless it is up to date."""
+        """Send the current voters and learners of the group of `replica` to the catalog (the
+        metadata group). Do nothing if the catalog already has them or a joint configuration is
+        active.
+        """
         catalog = self._directory.catalog
         index, configuration = replica.applied_configuration_index, replica.applied_configuration
         if catalog is None or configuration.is_joint:
@@ -279,7 +290,8 @@ class MembershipManager:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
-        """Request the new cluster's initial feature level once all members support it.
+        """Request that the cluster's feature level be raised to the level chosen at bootstrap, once
+        all members support that level.
 
         Every node sends the command, because the catalog leader may run a release that does not.
         """

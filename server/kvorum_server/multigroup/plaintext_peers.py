@@ -23,7 +23,9 @@ class PlaintextPeers:
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:
-        """Return an error text if a member may accept plaintext, which prevents enabling auth."""
+        """Return an error message that names the first of `members` that may accept connections
+        without TLS, or None if there is none. Such a member prevents enabling auth.
+        """
         for member in members:
             accepts = self._accepts.get(member.identity, False)
             if accepts is None:

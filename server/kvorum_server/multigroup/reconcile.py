@@ -17,7 +17,9 @@ from kvorum_server.types import Configuration, Member, NodeId, ReplicaId
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The next configuration to append, or None. ``waiting`` explains a blocked change."""
+    """The next step of a group's membership change. ``configuration`` is the configuration to
+    append to the log, or None. If the change is blocked, ``waiting`` gives the reason.
+    """
 
     configuration: Configuration | None = None
     waiting: str = ""
@@ -120,7 +122,9 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the next joint configuration: promote caught-up learners, drop unwanted voters.
+    """Return the membership step that changes the voters through joint consensus: it promotes the
+    learners in `caught_up`, and drops the voters that the desired membership (`seats`) no longer
+    has.
 
     A replaced voter stays until its replacement has caught up. That is not enough when partitions
     move automatically, because a placement can change while the group still follows the previous
@@ -169,7 +173,8 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a Step that proposes `changed`, or one that waits if its voters lack a live quorum.
+    """Return a Step that proposes the configuration `changed` if the healthy replicas in `able` can
+    keep the group available. Otherwise return a Step that names the nodes to wait for.
 
     The new voters need a quorum of replicas that responded recently and have a state. A voter
     without a state helps to commit, but it may need the state of a voter that is about to leave.
@@ -189,7 +194,9 @@ def _with(
     outgoing: tuple[ReplicaId, ...],
     learners: tuple[ReplicaId, ...],
 ) -> Configuration:
-    """Return `configuration` with exactly these members."""
+    """Return a copy of `configuration` whose only members are `voters`, `outgoing` (the old voters
+    of a joint configuration) and `learners`.
+    """
     stay = {*voters, *outgoing, *learners}
     members = tuple(member for member in configuration.members if member.replica in stay)
     return replace(

@@ -531,7 +531,8 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Append an entry in every group with leases, because the node is about to stop.
+        """Before the node stops, propose a no-op entry in every group that has leases. The entry
+        stores the group's clock (log time), by which leases expire.
 
         If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
         leases regain the time since that entry.

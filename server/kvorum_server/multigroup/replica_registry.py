@@ -93,7 +93,9 @@ class ReplicaRegistry:
     # --- Creation and removal ---
 
     def begin(self, bootstrap: Bootstrap) -> None:
-        """Set the cluster's bootstrap record, which is required to create replicas."""
+        """Store `bootstrap`, the record of the cluster's initial settings, and apply those settings
+        to this node's config. Replicas can be created only after this call.
+        """
         self.bootstrap = bootstrap
         self.config = with_cluster_settings(self.config, bootstrap)
 
@@ -195,7 +197,9 @@ class ReplicaRegistry:
             outbox.when_durable.append(partial(self._overlay.engine.drop, space))
 
     def install(self, replica: Replica, receiver: SnapshotReceiver, outbox: Outbox) -> None:
-        """Switch `replica` to a snapshot whose rows are now durable, if it is still useful."""
+        """Replace the state of `replica` with the snapshot that `receiver` has received and that is
+        now durable. Do nothing if the replica was removed or the snapshot has become obsolete.
+        """
         if self.by_group.get(replica.group) is not replica:
             return
         # Another transfer has replaced this one, and its rows were not part of this flush.
@@ -218,7 +222,9 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Return whether this node has removed `replica` or has seen a higher id in `group`."""
+        """Return whether the replica id `replica` of `group` is obsolete on this node: that replica
+        was removed, or the node has had a replica of the group with a higher id.
+        """
         present = self.by_group.get(group)
         known = self.retired.get(group, 0) if present is None else present.replica - 1
         return replica <= known
@@ -259,7 +265,8 @@ class ReplicaRegistry:
         return self._last_transfer
 
     def _new_space(self) -> int:
-        """Return the number of a new space (a key prefix), never reused while the node runs.
+        """Return an unused space number. A space is the storage key prefix under which one
+        replica's data is stored. Numbers are never reused while the node runs.
 
         A space that no record refers to is deleted at startup.
         """

@@ -45,7 +45,8 @@ class TickSkipper:
         self._is_idle = False
 
     def reset(self) -> None:
-        """Assume that the node is idle, until ``check`` finds a busy replica.
+        """Start a new check of whether the node may skip ticks. The node counts as idle until
+        ``check`` finds a busy replica.
 
         The caller must then pass every replica to ``check``.
         """
@@ -56,7 +57,9 @@ class TickSkipper:
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
-        """Do not skip the next tick if `replica` has work that is driven by ticks."""
+        """Mark the node as busy, so that it does not sleep through the next tick, if `replica` has
+        timers or other work for the upcoming ticks.
+        """
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
@@ -68,7 +71,9 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Do not skip the next tick if the consensus core of `replica` needs it."""
+        """Mark the node as busy, so that it does not sleep through the next tick, if a consensus
+        timer of `replica` other than the heartbeat timer fires in that tick.
+        """
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 
     @property

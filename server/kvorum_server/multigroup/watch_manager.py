@@ -57,7 +57,8 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return how far this connection's watches in `group` have received events.
+        """Return the point in the event history of `group` up to which all of this connection's
+        watches have received their events, and the highest watch id for which that holds.
 
         The result is a position, at most `end`, before which all of them have received every event,
         and the newest watch id to which that applies. A watch without a start revision that was
@@ -76,7 +77,8 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """The watches of one node. ``replicas`` is the ReplicaManager's table.
+    """Creates, serves and cancels all client watches on one node. ``replicas`` is the live mapping
+    from groups to the node's replicas.
 
     Any replica serves watches from its applied state, whether that came from the log or from a
     snapshot.
@@ -356,7 +358,8 @@ class WatchManager:
     # --- Progress notifications ---
 
     def _send_progress(self, now: int, outbox: Outbox) -> None:
-        """Send progress notifications to the connections that are due one.
+        """Send the pending watch progress notifications, which report to each client the revision
+        up to which its watches have received all events.
 
         A notification states that all of a connection's watches in a group have received every
         event up to a revision. One is due after a watch is created, after a compaction, and

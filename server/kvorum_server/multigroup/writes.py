@@ -24,7 +24,7 @@ class PendingWrite:
 
 
 class Writes:
-    """A node's writes in flight, oldest first."""
+    """A node's writes to the write-ahead log that are not yet durable, oldest first."""
 
     def __init__(self) -> None:
         self._last = 0

@@ -88,7 +88,8 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Return an upper estimate of the group's log time (its shared clock) `milliseconds` ago.
+        """Return what the group's replicated clock (log time) read `milliseconds` ago. The result
+        is an estimate that errs on the late side.
 
         A follower adds the time since it was last known to be up to date.
         """
@@ -136,7 +137,8 @@ class ReplicaBase:
         self._sender_nodes[source] = peer
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the node of `replica`, from the configuration or else from its messages.
+        """Return the id of the node that hosts `replica`, or None if it is unknown. If the
+        configuration does not list the replica, use the node from which its messages came.
 
         The fallback is needed because the leader may have joined after this replica's last entry.
         """
@@ -152,7 +154,9 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass a consensus message to the consensus core. Log any other message as "removed"."""
+        """Pass `message` to the consensus core if it is a consensus message. Any other message is a
+        notice that this replica was removed from its group, and is only logged.
+        """
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
         else:

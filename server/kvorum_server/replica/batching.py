@@ -88,7 +88,9 @@ class Batch:
 
 @dataclass(slots=True)
 class Admitted:
-    """The outcome of admission: the accepted commands, and an encoded error for each other one."""
+    """A client's commands after validation: those accepted for the log, and an encoded error for
+    each rejected one.
+    """
 
     submissions: list[Submission]
     ids: list[int]
@@ -189,9 +191,8 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set ``must_yield`` on the commands at `positions`, whose keys an earlier request awaits.
-
-    Return the encoded batch.
+    """Set ``must_yield`` on the `submissions` at the indexes `positions`, and return the encoded
+    batch. The flag makes a command fail with LOCKED, because an earlier request waits for its keys.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.
@@ -202,7 +203,8 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return a LOCKED result, by position, for each Prepare command among `positions`.
+    """Return a mapping from index to an encoded LOCKED error, for each index in `positions` at
+    which `submissions` has a transaction's Prepare command.
 
     Below feature level 5, no other command can be made to wait for a queued transaction.
     """
@@ -211,7 +213,8 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
-    """Set the user number and limits in each command. Return whether any command changed.
+    """Write the authenticated user's number and resource limits into each command before it is
+    logged. Return whether any command was modified.
 
     Leases that the user must not renew are removed from keep-alives.
     """
@@ -373,6 +376,8 @@ class Batcher:
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:
-        """Return and clear the collected batches."""
+        """Return the batches of commands collected so far, one per future log entry, and start a
+        new list.
+        """
         batches, self.batches = self.batches, []
         return batches

@@ -16,7 +16,10 @@ INDEX_BYTES = 8
 
 
 class LogTail:
-    """The entries after ``start``, which is the (index, term) of a snapshot's last entry."""
+    """An on-disk copy of the log entries that follow a snapshot, from which the snapshot's receiver
+    can catch up after the log was compacted. ``start`` is the (index, term) of the snapshot's last
+    entry.
+    """
 
     def __init__(self, overlay: Overlay, space: int, start: tuple[int, int]) -> None:
         self.space = space
@@ -31,7 +34,7 @@ class LogTail:
         self._last_index = entry.index
 
     def has_entry_after(self, index: int) -> bool:
-        """Return whether the entry after `index` is stored here."""
+        """Return whether this on-disk copy of the log contains the entry at ``index + 1``."""
         return self._start[0] <= index < self._last_index
 
     def after(self, index: int, bytes_max: int) -> tuple[int, tuple[Entry, ...]]:

@@ -51,7 +51,9 @@ It exceeds 1 so that watches can catch up.
 
 @dataclass(slots=True)
 class SendAfterSync:
-    """A replica's pending write, and the messages to send once it is durable."""
+    """Consensus messages that a replica may send only after its pending write to the write-ahead
+    log is durable, and the log position at which that write ends.
+    """
 
     group: GroupId
     replica: ReplicaId
@@ -62,7 +64,8 @@ class SendAfterSync:
 
 
 class TurnBudget:
-    """The work that one batch of events may still cause without delaying heartbeats.
+    """The remaining amount of work (commands, reads, watch events) that the node may do while it
+    processes one batch of events. The limit keeps heartbeats from being delayed.
 
     All groups of the node share the budget. Work that does not fit continues with the next batch.
     """
@@ -148,14 +151,17 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Return the pending watch output for `connection`, creating it if necessary."""
+        """Return the object that collects the watch events and notifications to send to the client
+        `connection`. Create it on first use.
+        """
         watched = self.watchers.get(connection)
         if watched is None:
             watched = self.watchers[connection] = Watched(connection)
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Move the collected output, except the write-ahead log records, into `effects`.
+        """Add the collected messages, replies, watch events and statistics to `effects`, the I/O
+        that the node performs next. Write-ahead log records are not included.
 
         The records become a separate Write.
         """

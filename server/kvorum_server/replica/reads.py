@@ -158,7 +158,9 @@ class ReadQueue:
         self.waiting += 1
 
     def add_stale(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """Queue a query that may read this replica's applied state without a read round."""
+        """Queue a query that accepts stale data. It reads this replica's applied state without
+        first confirming leadership with a quorum.
+        """
         self._stale.append((connection, request, query, moment))
         self.waiting += 1
 
@@ -168,18 +170,24 @@ class ReadQueue:
         return bool(self._new)
 
     def seal(self) -> int:
-        """Assign one read-index token to the new queries and return it."""
+        """Combine the newly queued linearizable queries into one batch, and return the batch's id
+        (token) for the read-index request.
+        """
         self._last_token += 1
         self._sealed[self._last_token] = self._new
         self._new = []
         return self._last_token
 
     def allow(self, token: int, index: int) -> None:
-        """Allow the queries of `token` to run once `index` is applied."""
+        """Let the batch of linearizable queries with the id `token` run as soon as the log is
+        applied up to `index`.
+        """
         self._allowed.append((index, self._sealed.pop(token, [])))
 
     def reject(self, token: int) -> list[tuple[int, int]]:
-        """Remove the queries of a rejected token and return their (connection, request id)."""
+        """Remove the batch of linearizable queries with the id `token`, for which leadership could
+        not be confirmed. Return the (connection, request id) of each query.
+        """
         rejected = self._sealed.pop(token, [])
         self.waiting -= len(rejected)
         return [(connection, request) for connection, request, _, _ in rejected]
@@ -218,7 +226,9 @@ class ReadQueue:
         return self._points.is_ready or self._ranges.is_ready
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Queue ready queries. Run single-key reads immediately if none are queued before them."""
+        """Add `queries`, which no longer wait for the log, to the queues of reads to run. Run a
+        single-key read immediately instead if no other is queued and the work budget allows it.
+        """
         budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
@@ -282,7 +292,9 @@ class ReadQueue:
             self._ranges.put(connection, request, read, first=is_at_limit)
 
     def _first_slice_rows(self, query: Query) -> int:
-        """Estimate how many rows the first step of a range query reads."""
+        """Estimate how many storage rows the range query `query` reads in its first step. A large
+        query runs in several steps of limited size.
+        """
         slice_rows = self._config.scan_slice_rows
         if query.HasField("reserve"):
             return RANGE_ROWS_MIN

@@ -179,7 +179,9 @@ class Replica(ReplicaBase):
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:
-        """On the leader: return the learners that have a state and a nearly complete log."""
+        """Return the learners that are ready to become voters: their state machine is intact and
+        their log is nearly up to date. Call only on the leader.
+        """
         status = self.consensus.status()
         enough = status.last_index - self._config.learner_lag_entries_max
         return {
@@ -330,7 +332,8 @@ class Replica(ReplicaBase):
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether committed entries must be applied now, and cannot wait to form a larger batch.
+        """Whether this replica has committed entries that it must apply now, instead of waiting for
+        more entries to apply them as one batch.
 
         A follower can postpone applying unless clients read or watch on it.
         """
@@ -344,7 +347,9 @@ class Replica(ReplicaBase):
         )
 
     def wait_with_backlog(self) -> bool:
-        """Count one more postponement of applying entries. Return False if over the limit."""
+        """Record that applying the committed entries is postponed once more, to form a larger
+        batch. Return False if it was postponed too often and must happen now.
+        """
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
 

@@ -203,7 +203,8 @@ class Requests:
     def queue_follow_up(
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """Queue a follow-up command, usually for a response from another group.
+        """Queue `submission`, a command that this node generated itself, usually to continue a
+        transaction after another group has responded.
 
         `deferred` names the ``DeferredRequest`` that the command follows from.
 
@@ -219,7 +220,8 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Move the postponed commands that finish transactions into the next log entry.
+        """Add the commands that finish transactions, which were held back to share a log entry with
+        other commands, to the next log entry.
 
         Their locks are then released before later commands run.
         """
@@ -233,7 +235,9 @@ class Requests:
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Queue the commands that were postponed in order to share a log entry with others."""
+        """Schedule the internal and transaction-finishing commands that were held back for the next
+        proposal. They wait up to one tick, in order to share a log entry with other commands.
+        """
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
 
@@ -244,7 +248,9 @@ class Requests:
         results: list[bytes],
         outbox: Outbox,
     ) -> None:
-        """Reply to a client, or mark the node's own commands as complete."""
+        """Send the `results` of the requests `ids` to the client `connection`. If this node
+        generated the commands itself, only record that they are no longer in flight.
+        """
         if connection == THIS_NODE:
             self._own.subtract(ids)
             assert min(self._own.values()) >= 0, "a command was completed twice"
@@ -427,7 +433,9 @@ class Requests:
             self._replica.reply(connection, [request], [REBUILDING], outbox)
 
     def reject_reads(self, token: int, outbox: Outbox) -> None:
-        """Reject the queries of `token`, whose read round cannot be confirmed."""
+        """Reply with a not-leader error to the batch of linearizable queries with the id `token`,
+        because this replica could not confirm its leadership.
+        """
         result = _not_leader(self._replica)
         for connection, request in self.reads.reject(token):
             self._replica.reply(connection, [request], [result], outbox)

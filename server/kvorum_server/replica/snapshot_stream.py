@@ -142,7 +142,8 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """The receiving end of a transfer. It accepts chunks in order, for the key prefix ``space``.
+    """Receives one snapshot from the leader, chunk by chunk and in order. Its rows are stored under
+    a new storage key prefix, numbered ``space``.
 
     Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
     sender resumes from that chunk.
@@ -166,7 +167,8 @@ class SnapshotReceiver:
         self._idle_ticks = 0
 
     def accept(self, chunk: SnapshotChunk) -> tuple[Row, ...] | None:
-        """Return the rows to write, without the space prefix.
+        """Verify the next snapshot `chunk`, and return the rows that the caller must store. Their
+        keys do not yet include the replica's storage key prefix.
 
         Return () for a duplicate or out-of-order chunk, and None for a corrupt one.
         """

@@ -37,7 +37,8 @@ WANT_TICKS = 8
 
 @dataclass(slots=True)
 class CatchUp:
-    """A follower that has installed its snapshot and receives later entries from a ``LogTail``.
+    """The progress of a follower that has installed a snapshot and is being sent the subsequent log
+    entries from their on-disk copy (``LogTail``).
 
     It gets one request at a time until it reaches the in-memory log or times out.
     """
@@ -47,7 +48,9 @@ class CatchUp:
     idle_ticks: int = 0
 
     def move_to(self, matched: int) -> None:
-        """Record that the follower has acknowledged all entries up to `matched`."""
+        """Record that the follower has acknowledged all log entries up to the index `matched`. If
+        that is progress, schedule the next request and reset the timeout.
+        """
         if matched > self.matched:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
@@ -59,7 +62,9 @@ class CatchUp:
 
 
 class SnapshotTransfers:
-    """Sends and receives snapshots. ``new_transfer`` and ``new_space`` return node-unique ids."""
+    """Sends and receives the snapshots of one replica. The callbacks ``new_transfer`` and
+    ``new_space`` return a transfer id and a storage key prefix number, each unique on this node.
+    """
 
     def __init__(
         self,
@@ -92,7 +97,8 @@ class SnapshotTransfers:
     # --- Sending ---
 
     def begin(self, target: ReplicaId) -> None:
-        """Schedule a snapshot for a follower that needs entries which were compacted.
+        """Schedule sending a snapshot to the follower `target`, which needs log entries that the
+        leader has already compacted.
 
         If the on-disk ``LogTail`` still has those entries, they are sent instead.
 
@@ -177,7 +183,9 @@ class SnapshotTransfers:
         self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """Store an applied entry in the on-disk ``LogTail``, if a snapshot transfer needs one."""
+        """Append the applied `entry` to the on-disk copy of the log from which snapshot receivers
+        catch up. Do nothing if no such copy is being kept.
+        """
         if self._tail is not None:
             self._tail.add(entry)
 
@@ -328,7 +336,9 @@ class SnapshotTransfers:
         self._replica.send(source, response, outbox)
 
     def arrived(self) -> SnapshotReceiver | None:
-        """Return the receiver of a completed transfer, exactly once; otherwise None."""
+        """Return the SnapshotReceiver of the incoming snapshot if all its chunks have arrived.
+        Return None if there is no complete snapshot or an earlier call has already returned it.
+        """
         receiver = self.receiver
         if receiver is None or not receiver.complete or receiver.reported:
             return None
@@ -381,7 +391,8 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self) -> None:
-        """Stop sending ``LogTail`` entries to the followers that have caught up or timed out.
+        """Stop sending entries from the on-disk copy of the log (``LogTail``) to the followers that
+        have reached the in-memory log or have timed out.
 
         The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
         """

@@ -43,7 +43,9 @@ SOON = 10
 
 @dataclass(frozen=True, slots=True)
 class StateCheckResult:
-    """The leader's comparison of the hashes at ``index``. ``agreed`` is the majority's hash."""
+    """The result of a consistency check, in which the leader compares the hashes of the replicas'
+    data at log index ``index``. ``agreed`` is the majority's hash, or None without a majority.
+    """
 
     index: int
     log_time: int

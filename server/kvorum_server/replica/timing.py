@@ -59,7 +59,9 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Counts completed requests by group, operation and arrival time."""
+    """Collects request counts for metrics: the completed requests by group, operation and arrival
+    time.
+    """
 
     __slots__ = ("_of",)
 
@@ -109,5 +111,7 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return all counts, in the order in which they were created."""
+        """Return the request counts, one per (group, operation, arrival time), in the order of
+        first use.
+        """
         return list(self._of.values())
