@@ -176,7 +176,9 @@ def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any
 
 
 def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A, P, Iterator[T]]:
-    """Wrap a method that returns an async iterator."""
+    """Create a blocking version of `method`, which returns an async iterator. The blocking version
+    returns an ordinary iterator over the same items.
+    """
     derived: Method[A, P, Iterator[T]] = _derived(
         method, lambda self, call: BlockingIterator(call(), self._thread)
     )
@@ -184,7 +186,9 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
 
 
 class Attribute(Protocol[T_co]):
-    """The type that type checkers see for a property that the `attribute` function creates."""
+    """The static type of a read-only property of a blocking wrapper. It tells type checkers that
+    reading the property gives a `T_co`.
+    """
 
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
 
@@ -211,7 +215,9 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
 
 
 class _Block:
-    """Tracks whether one `with` block was entered and exited, so that it exits exactly once."""
+    """The state of one `with` block on a blocking wrapper: whether it was entered and exited. It
+    ensures that the exit code runs exactly once, even if a signal interrupts the block.
+    """
 
     __slots__ = ("dropped", "has_entered", "has_left", "where")
 
@@ -227,7 +233,9 @@ _begun = threading.local()
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
-    """Return the `__exit__` arguments for a block whose entry or exit a signal interrupted."""
+    """Return `(type, error, traceback)` for a `CancelledError`. These are passed as the exit
+    arguments of a `with` block if a signal interrupted its `__enter__` or `__exit__`.
+    """
     error = asyncio.CancelledError("interrupted by a signal")
     return type(error), error, None
 
@@ -251,7 +259,8 @@ _exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
 
 
 class _Exit:
-    """A descriptor that provides the `__exit__` method of a blocking context manager.
+    """A descriptor that implements `__exit__` for blocking context managers, so that the exit code
+    runs even if a signal such as Ctrl-C interrupts the call.
 
     A `with` statement looks up `__exit__` before entering, calls it after the block, and then drops
     it. If a signal handler raises at the very start of that call, none of it runs. A weak reference

@@ -65,7 +65,8 @@ def as_text(value: str, name: str) -> str:
 
 
 class RecipeKey(bytes):
-    """A reserved key or prefix that a recipe uses. It bypasses the check in `as_key`.
+    """A key or prefix in the reserved key space in which locks, queues and other recipes store
+    their state. Key validation (`as_key`) rejects reserved keys unless they have this type.
 
     >>> isinstance(RecipeKey(b"\\x00lock\\x00") + b"1", RecipeKey)
     True

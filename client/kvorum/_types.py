@@ -306,7 +306,9 @@ class Membership:
 
     @property
     def settled(self) -> bool:
-        """Whether every group has its target members and no member is leaving."""
+        """Whether all membership changes are complete: every group has the replicas that it should
+        have, and no member is being removed.
+        """
         leaving = any(member.leaving for member in self.members)
         return not leaving and all(group.settled for group in self.groups)
 

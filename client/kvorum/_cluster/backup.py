@@ -156,7 +156,9 @@ class _Backup:
         self._items = 0
 
     async def run(self) -> BackupSummary:
-        """Copy all groups and finish the file."""
+        """Write a snapshot of every partition to the backup file, then the checksum, and return a
+        summary. Partitions that were excluded as lost are written as empty.
+        """
         table = await self._caller.table("backup", self._timeout)
         if unknown := self._without.difference(table.groups):
             raise InvalidRequest(f"the cluster has no partition {min(unknown)}")
@@ -198,7 +200,9 @@ class _Backup:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _endpoints(self, groups: Sequence[int]) -> dict[int, str]:
-        """Return the endpoints of the groups that can be read now, preferring the source node."""
+        """Return the address of the node to back up each of `groups` from: the node that the user
+        chose if it has a replica, or else the group's leader. Groups with neither are omitted.
+        """
         dispatcher = self._caller.dispatcher
         status = await cluster_status(
             self._caller.environment.dial,
@@ -342,7 +346,8 @@ class _Backup:
 
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
-    """Return the backup record of an empty group, to stand in for a partition whose data is lost.
+    """Return a backup record that describes `group` as empty. It replaces a partition whose data is
+    lost. `others` are the records of the partitions that were saved.
 
     Its last position is unknown, so it continues from the highest position of the other groups.
 

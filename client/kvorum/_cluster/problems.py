@@ -96,7 +96,9 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
 
 
 def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Yield quorum problems, once for all groups that have the same voters."""
+    """Yield a `Problem` for groups that have no leader or quorum, or that would lose their quorum
+    after one more failure. Affected groups with the same voters are reported together.
+    """
     members = members_of(cluster)
     answering = {node.identity for node in cluster.nodes}
     leaderless: dict[Voters, list[int]] = defaultdict(list)
@@ -144,7 +146,8 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
 
 
 def _responding(names: Sequence[str]) -> str:
-    """
+    """Return a phrase for a message that lists the responding nodes, `names`.
+
     >>> _responding([]), _responding(["n1"]), _responding(["n1", "n2"])
     ('none responds', 'only n1 responds', 'only n1 and n2 respond')
     """
@@ -238,7 +241,8 @@ def _replicas(nodes: Iterable[NodeStatus]) -> dict[int, list[GroupStatus]]:
 
 
 def _partitions(groups: Sequence[int]) -> str:
-    """
+    """Return a phrase for a message that names `groups`, shortened if there are many.
+
     >>> _partitions([0]), _partitions([0, 1]), _partitions([1, 2, 3, 4, 5])
     ('the catalog', 'the catalog and partition 1', 'partitions 1, 2, 3 and 2 more')
     """
@@ -251,7 +255,8 @@ def _partitions(groups: Sequence[int]) -> str:
 
 
 def _listed(words: Sequence[str], last: str = "and") -> str:
-    """
+    """Join `words` with commas, and with the conjunction `last` before the final word.
+
     >>> _listed([]), _listed(["a"]), _listed(["a", "b", "c"], "or")
     ('nobody', 'a', 'a, b or c')
     """

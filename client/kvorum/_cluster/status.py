@@ -269,7 +269,9 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """Return the log index at which the group's replicas were last compared, or 0 if never."""
+    """Return the log index at which the replicas of a group were last checked for identical state,
+    according to the status report `replica`. Return 0 if they were never checked.
+    """
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
 

@@ -378,7 +378,9 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """Return the grant that the arguments describe, or an empty list."""
+    """Convert a key, prefix or range and the `read` and `write` flags to a list of one `Grant`.
+    Return an empty list if none of the arguments is set.
+    """
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")
     if key is None and start is None and end is None and prefix is None:

@@ -33,7 +33,8 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing on the new stale-read `route`, unless the mode is "sticky".
+        """Enable load balancing for `route`, a new queue of reads that any replica may serve. Do
+        nothing if the client's balancing mode is "sticky", which keeps reading from one node.
 
         The round-robin order starts at a random node.
         """
@@ -42,9 +43,9 @@ class Balancer:
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the disconnected replicas of the route's group to which the client should connect.
-
-        These are the healthy replicas, and the failed ones that are due for a test request.
+        """Return the links to open so that the reads queued in `route` can be load balanced. They
+        lead to disconnected replicas that are healthy, or that failed and are due to be tried
+        again.
         """
         return [
             link
@@ -53,10 +54,11 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Distribute the requests queued in `route` among the healthy replicas.
+        """Distribute the requests queued in `route` among the healthy replicas, and yield the link
+        to each chosen replica. Before each yield, `route.share` is set to the number of requests to
+        send on that link.
 
-        Yield each chosen node's connection, after setting `route.share` to the number of requests
-        that the node should get. Stops when the route is empty or no node is healthy.
+        Stops when the route is empty or no replica is healthy.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
@@ -74,9 +76,10 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Yield each of `targets`, least loaded first, after setting its number of requests.
+        """Split the reads queued in `route` among the connections `targets`. Yield each connection,
+        least loaded first, after setting `route.share` to the number of reads to send on it.
 
-        The number is stored in `route.share`. Ties follow the round-robin order of `links`.
+        Ties follow the round-robin order of `links`, the connections to all replicas.
         """
         positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
@@ -91,9 +94,8 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Requeue each of the slow `calls` if all nodes that it was sent to are unresponsive.
-
-        Unresponsive nodes are marked as suspect.
+        """Check the nodes that the overdue `calls` were sent to, and mark those that have stopped
+        responding as suspect. Queue a call for resending if all of its nodes are suspect.
         """
         for call in calls:
             for link in call.carriers:

@@ -110,11 +110,15 @@ class Call:
         self.rejection: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
-        """Record that this call is no longer in flight on `link`, which has responded or broken."""
+        """Record that this call no longer awaits a response on the connection `link`, because the
+        response arrived or the connection broke.
+        """
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this call that is marked as complete, so its response is ignored."""
+        """Return a copy of this call that is already complete. A connection tracks the copy in
+        place of the original in order to discard a late response.
+        """
         settled = copy(self)
         settled.promise = Outcome()
         settled.promise.set_result(None)
@@ -197,7 +201,9 @@ class CommandCall(Call):
         return self.uncertain or bool(self.carriers)
 
     def encode_with(self, session: ClientSession) -> None:
-        """Assign the session's next sequence and encode the command. Retries resend these bytes."""
+        """Encode this command with the id of `session` and the session's next sequence number.
+        Retries resend the same bytes, so that the cluster can detect duplicates.
+        """
         assert not self.encoded, "a retry keeps its sequence"
         assert not self.carriers, "a call cannot be sent before it has a number"
         submission = self.batch.submissions[0]
@@ -246,7 +252,9 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Create a `SessionOpen` request with the same group and deadline as the command `waiting`."""
+    """Create a request that opens a client session. `waiting` is the command that needs the
+    session; the request uses its group and its deadline.
+    """
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
     deadline, timeout = waiting.deadline, waiting.timeout
@@ -256,7 +264,9 @@ def session_opening(waiting: CommandCall) -> CommandCall:
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """Build a `ClientSession` for the user `principal` from the completed request `opening`."""
+    """Build a `ClientSession` from the response to `opening`, a completed `SessionOpen` request.
+    `principal` identifies the user that the session belongs to.
+    """
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
     assert isinstance(answer, OpenedSession), "SessionOpen is answered with a session"

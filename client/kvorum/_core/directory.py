@@ -130,7 +130,9 @@ class Directory:
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Return the `links` with the lowest SRV priority value, plus those without a priority."""
+        """Return the most preferred of `links` according to their DNS SRV records: those with the
+        lowest priority number. Links without an SRV priority are always included.
+        """
         priorities = self._priorities
         if not priorities:
             return links
@@ -179,9 +181,9 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Return a sort key that puts recently unresponsive nodes last.
-
-            Trying such a node may cost a timeout. Among equals, nodes with a replica come first.
+            """Rank the node at index `position` of `links` as the next node to try; lower is
+            better. Recently unresponsive nodes rank last, because trying one may cost a timeout.
+            Among equals, nodes with a replica come first.
             """
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
@@ -201,7 +203,9 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Handle a node that cannot serve the group: follow its leader hint, or search."""
+        """Choose another node for the requests queued in `route`, after the node at `link` rejected
+        one with `error`. Use the leader that the error names if possible, or else try other nodes.
+        """
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
             others = [one for one in self.holders_of(route.group) if one != link.address]
@@ -223,9 +227,9 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Send the requests of `route` to the reported leader `address`, if it is reachable.
-
-        Return whether the route now points to that address.
+        """Make `address`, which a node reported as the leader, the destination of the requests
+        queued in `route`. Return False and change nothing if that address is empty or unusable, or
+        if any replica may serve the requests.
         """
         if not address or route.any_replica:
             return False

@@ -113,7 +113,7 @@ class Dispatcher:
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to connect now.
+        """Return the links (per-node connection states) for which a stream should be opened now.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -223,7 +223,9 @@ class Dispatcher:
         requeue(to_resend)
 
     def unauthenticated(self, reason: str) -> None:
-        """Fail all calls because a node rejected the credentials, unless another is connected."""
+        """Handle a node's rejection of the client's credentials. If the client has no open
+        connection to any node, fail all pending calls; otherwise do nothing.
+        """
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
@@ -308,7 +310,9 @@ class Dispatcher:
             self._drop_target(link, now)
 
     def stalled(self, since: float, now: float) -> None:
-        """Extend the deadlines after the event loop was blocked or overloaded."""
+        """Extend the deadlines of all pending calls by the time that they lost while the event loop
+        was blocked or overloaded, from `since` to `now`.
+        """
         self.pending.extend(since, now)
 
     # --- Sending ---
@@ -328,7 +332,9 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield the connection to use for each frame of the requests that are queued in `route`."""
+        """Choose where to send the requests queued in `route`. Yield one connection for each frame
+        that the caller should send, until the queue is empty or no connection is usable.
+        """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
                 self._dial(link, now)
@@ -360,7 +366,8 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Encode a command, with the next sequence number if the client uses sessions.
+        """Encode the command `call` for sending, and return True. If the client uses sessions to
+        deduplicate retries, the command gets the session's next sequence number.
 
         Return False if the command must wait for a session to open or to have capacity.
         """

@@ -22,7 +22,8 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Batch queued requests of `route` into one frame for `link`; return None if there are none.
+    """Remove a batch of requests from the queues of `route`, and return them as one serialized
+    frame to send on the connection `link`. Return None if no request can be sent now.
 
     `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
     or return False, in which case commands wait and queries overtake them.
@@ -58,9 +59,9 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Append `frame` to the batch for `link`, and return empty bytes.
-
-        If the frame does not fit, start a new batch with it and return the old batch for sending.
+        """Append `frame` to the bytes buffered for the connection `link`, and return `b""`. If that
+        would exceed the frame size limit, buffer only `frame` instead, and return the previously
+        buffered bytes, which the caller must send.
         """
         waiting = self._frames.get(link)
         if waiting is None:
@@ -73,7 +74,7 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return each node's remaining batch of frames."""
+        """Return `(link, data)` for each connection that still has buffered frames to send."""
         return self._frames.items()
 
 
@@ -123,7 +124,9 @@ def _take_queries(
 
 
 def _carry(call: Request, link: Link, now: float) -> int:
-    """Register `call` as in flight on `link`, and return its request id."""
+    """Record that `call` is being sent on the connection `link`. Return a new request id, by which
+    the response is matched to the call.
+    """
     number = link.last_id = link.last_id + 1
     link.in_flight[number] = call
     call.carriers = (*call.carriers, link) if call.carriers else (link,)

@@ -103,10 +103,9 @@ class Link:
         return self.suspect and now < self.avoided_until
 
     def is_dead(self, now: float) -> bool:
-        """Return whether to close a silent stream.
-
-        It stays open while it carries a command that cannot be resent, whose response may still
-        arrive.
+        """Return whether this connection should be closed because the node has sent nothing for too
+        long. It stays open while it carries a command that cannot be resent, whose response may
+        still arrive.
         """
         return (
             self.suspect
@@ -137,7 +136,9 @@ class Link:
         self.reason = reason
 
     def become_idle(self, reason: str, now: float, jitter: float) -> list[Request]:
-        """Record that the stream ended or failed to open; return its calls, oldest first."""
+        """Mark this link as disconnected after its stream ended or failed to open, and set the
+        earliest time to reconnect. Return the calls that still awaited a response, oldest first.
+        """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
         self.state = LinkState.IDLE
         self.changed_at = now
@@ -151,7 +152,7 @@ class Link:
         return lost
 
     def disown(self, call: Request) -> None:
-        """Ignore any future response to `call` that arrives on this connection."""
+        """Make this connection discard the response to `call` if one still arrives."""
         for number, carried in self.in_flight.items():
             if carried is call:
                 self.in_flight[number] = call.settled_copy()
@@ -161,7 +162,9 @@ class Link:
         return f"{self.address} {self.condition()}"
 
     def condition(self) -> str:
-        """Describe the connection state, such as "connected", without the address."""
+        """Return a short phrase for error messages that describes the state of this connection,
+        such as "connected" or "does not answer".
+        """
         match self.state:
             case LinkState.READY if self.suspect:
                 return "does not answer"

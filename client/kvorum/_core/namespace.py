@@ -76,7 +76,9 @@ class Namespace:
     # --- Requests ---
 
     def command(self, batch: wire.CommandBatch) -> wire.CommandBatch:
-        """Return a copy of `batch` with prefixed keys."""
+        """Return a copy of the commands in `batch`, with the namespace prefix added to every
+        key.
+        """
         sent = wire.CommandBatch()
         sent.CopyFrom(batch)
         for submission in sent.submissions:
@@ -107,7 +109,9 @@ class Namespace:
         return sent
 
     def watch(self, create: WatchCreate) -> WatchCreate:
-        """Return a copy of `create` with a prefixed range."""
+        """Return a copy of the watch request `create`, with the namespace prefix added to its
+        keys.
+        """
         sent = WatchCreate()
         sent.CopyFrom(create)
         self._send_range(sent)
@@ -155,7 +159,9 @@ class Namespace:
     # --- Responses ---
 
     def answer(self, result: wire.Result) -> wire.Result:
-        """Strip the prefix from the keys in `result`, in place."""
+        """Remove the namespace prefix from every key in the response `result`, in place; return
+        it.
+        """
         match result.WhichOneof("result"):
             case "put":
                 result.put.key = self._strip(result.put.key)

@@ -45,7 +45,9 @@ class NodeHealth:
         self._until = now + min(pause, EJECTION_SECONDS_MAX)
 
     def may_be_probed(self, now: float) -> bool:
-        """Return whether the node is excluded after a failure and is due for a test request."""
+        """Return whether this node, which was excluded from load balancing after a failure, has
+        waited long enough to be sent a test request. Return False for a healthy node.
+        """
         return not self.is_good and now >= self._until
 
     def probe(self, now: float) -> None:

@@ -47,7 +47,9 @@ class Resolution:
         return bool(self._names)
 
     def due(self, now: float) -> list[DnsName]:
-        """Return the names to resolve now. The caller must report each through `answered`."""
+        """Return the DNS names that need a lookup now, and mark those lookups as in flight. The
+        caller must perform each lookup and pass its result to the `answered` method.
+        """
         due = []
         for name, known in self._names.items():
             if known.due_at <= now and not known.is_in_flight:

@@ -37,7 +37,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Decoder(Generic[T_co]):
-    """Describes how to decode the response to one kind of request.
+    """Specifies how to convert the protobuf response to one kind of request to a Python result.
 
     `arm` is the protobuf oneof field that the response must have, and `decode` converts it. With
     `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
@@ -197,7 +197,9 @@ def _lease_info(message: wire.LeaseInfo, keys: Sequence[bytes] = ()) -> LeaseInf
 
 
 def _lease(result: wire.Result) -> tuple[LeaseInfo | None, bytes]:
-    """Return a lease with one page of its keys (None if absent), and the next page's key."""
+    """Decode the response to a lease query as `(info, next_key)`. `info` lists one page of the
+    lease's keys, or is None if the lease does not exist. `next_key` starts the next page.
+    """
     message = result.lease
     info = _lease_info(message.lease, message.keys) if message.HasField("lease") else None
     return info, message.next_key
@@ -263,7 +265,9 @@ def deleted_range(message: wire.DeleteRangeResult) -> DeleteRangeResult:
 
 
 def txn_result(message: wire.TxnResult, txn: Txn) -> TxnResult:
-    """Convert the result of a txn. `txn` distinguishes gets from scans."""
+    """Convert the protobuf response `message` to a `TxnResult`. The original request `txn` is
+    needed because the response does not show whether a read was a `Get` or a `Scan`.
+    """
     branch = txn.then if message.succeeded else txn.otherwise
     return TxnResult(message.succeeded, message.revision, _results(message.results, branch))
 

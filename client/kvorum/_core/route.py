@@ -88,7 +88,9 @@ class Route:
         return bool(self.commands or self.queries or self.urgent)
 
     def enqueue(self, call: Request) -> None:
-        """Append a call to its queue."""
+        """Append `call` to the send queue for its kind: queries, urgent commands or other
+        commands.
+        """
         call.queued = True
         self._queue_of(call).append(call)
 
@@ -106,7 +108,9 @@ class Route:
         self.log_time_received_at = NEVER
 
     def search(self, at: float) -> None:
-        """Stop using the current node, and start searching for the leader no earlier than `at`."""
+        """Forget which node this group's requests are sent to, so that the client searches for the
+        group's leader again. The search starts no earlier than the event loop time `at`.
+        """
         self.target = None
         self.trusted = False
         self.log_time_received_at = NEVER
@@ -114,7 +118,9 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Drop the queued calls and forget the current node, but keep the session."""
+        """Discard this group's queued calls and forget which node they were to be sent to. The
+        client session, which deduplicates retried commands, stays valid.
+        """
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
         self.opening = None
@@ -122,10 +128,9 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that the node of `link` has served a request for this group.
-
-        It becomes the destination for further requests, unless the route is load balanced or
-        already has a trusted destination.
+        """Record that the node at `link` has served a request for this group, and send further
+        requests to it. The destination does not change if requests are load balanced, or if another
+        node is already trusted to serve them.
         """
         if self.is_spread:
             link.health.restore(now)

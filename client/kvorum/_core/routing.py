@@ -17,9 +17,8 @@ CATALOG_GROUP = 0
 
 
 def share_a_tag(start: bytes, range_end: bytes) -> bool:
-    """Return whether all keys in `[start, range_end)` have a common prefix with a `{tag}` in it.
-
-    Such keys are all in the same partition.
+    """Return whether all keys in `[start, range_end)` start with the same prefix, and that prefix
+    contains a hash tag (text in braces, such as `{42}`). Such keys are all in the same partition.
 
     >>> share_a_tag(b"user/{42}", b"user/{42~"), share_a_tag(b"user/{42}/a", b"user/{42}/c")
     (True, True)
@@ -50,7 +49,7 @@ def keys_of(txn: wire.Txn) -> set[bytes]:
 
 
 def has_wide_range(txn: wire.Txn) -> bool:
-    """Return whether `txn` has a range that may span partitions."""
+    """Return whether `txn` compares, reads or deletes a key range that may span partitions."""
     ranges = [(compare.key, compare.range_end) for compare in txn.compares]
     for operation in (*txn.success, *txn.failure):
         match operation.WhichOneof("operation"):

@@ -140,7 +140,9 @@ async def _merge(
 
 
 def _up_to(end: bytes, page: Sequence[Item], *, reverse: bool) -> list[Item]:
-    """Return the items of `page` up to and including `end`, in scan order."""
+    """Return the leading items of the sorted `page`, up to and including the key `end`. `reverse`
+    means that `page` is in descending key order.
+    """
     if reverse:
         return list(takewhile(lambda item: item.key >= end, page))
     return list(takewhile(lambda item: item.key <= end, page))

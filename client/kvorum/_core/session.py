@@ -70,7 +70,9 @@ class ClientSession:
         )
 
     def take(self) -> int:
-        """Allocate the next sequence number. It is pending until `finish`."""
+        """Return the next sequence number of this session, for a new command. The number counts as
+        unacknowledged until it is passed to the `finish` method.
+        """
         assert self.has_capacity(), "the window is full"
         sequence = self._next
         self._next = sequence + 1
@@ -83,9 +85,8 @@ class ClientSession:
         self._waiting.discard(sequence)
 
     def answered(self, sequence: int, sent_at: float) -> None:
-        """Record the response to the command `sequence`, which was sent at `sent_at`.
-
-        The response proves that the session had not expired at that time.
+        """Record that the command with the number `sequence` got a response. This proves that the
+        session had not expired at `sent_at`, the time at which the command was sent.
         """
         self.finish(sequence)
         if sent_at > self.used_at:

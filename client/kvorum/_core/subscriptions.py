@@ -25,7 +25,9 @@ EVENT_OVERHEAD_BYTES = 250
 
 
 class Reader:
-    """The buffered events of one watch, from all its partitions, in arrival order."""
+    """The event buffer of one watch. It holds the events that have arrived from any partition and
+    that the application has not read yet, in arrival order.
+    """
 
     __slots__ = (
         "error",
@@ -58,7 +60,8 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Pop the next event that was handed to the consumer (`taken`), or return None.
+        """Remove and return the next event that is ready for the application, or return None if
+        there is none. Events become ready when `WatchRegistry.take` moves them to `self.taken`.
 
         This also marks the previously returned event as processed. One thread may call this
         concurrently with the loop. A signal handler cannot make it lose an event, because Python
@@ -75,7 +78,7 @@ class Reader:
         return event
 
     def wake(self) -> None:
-        """Wake the waiting consumer."""
+        """Wake the task that is waiting for this watch's next event, if there is one."""
         if self.wanted is not None and not self.wanted.done():
             self.wanted.set_result(None)
 
@@ -172,7 +175,9 @@ class NodeFeeds:
         self.begin(0.0)
 
     def begin(self, now: float) -> None:
-        """Clear the subscriptions and pending messages, because a new stream to the node starts."""
+        """Reset the state for a new watch stream to this node: no subscriptions, no unsent
+        messages.
+        """
         self.feeds: dict[int, Feed] = {}
         self.created: dict[int, Feed] = {}
         self.cancelled: list[int] = []
@@ -186,7 +191,9 @@ class NodeFeeds:
         self.probed_at = now
 
     def put(self, feed: Feed) -> None:
-        """Assign the watch subscription `feed` to this node, resuming at its current position."""
+        """Make this node serve `feed`, the subscription of one watch to one group. The request is
+        queued for sending, and resumes after the last event that the subscription received.
+        """
         assert self.link.state is LinkState.READY, f"{self.link!r} is not ready"
         assert feed.carrier is None, "one stream serves a feed"
         self.link.last_id += 1
@@ -203,7 +210,8 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance the watch subscription `feed` to the latest progress notification.
+        """Update the revision from which the watch subscription `feed` would resume, using the
+        node's latest progress notification (a report that all events up to a revision were sent).
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost

@@ -101,7 +101,10 @@ class WatchRegistry:
         return reader
 
     def end(self, reader: Reader, error: KvorumError | None = None) -> None:
-        """End a watch. Buffered events stay readable only if there is an `error`. Idempotent."""
+        """End the watch whose event buffer is `reader`. With an `error`, the application can still
+        read the buffered events before it gets the error; without one, they are discarded.
+        Idempotent.
+        """
         if reader not in self._readers:
             return
         del self._readers[reader]
@@ -121,7 +124,9 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Hand up to `count` buffered events to the consumer; return False if there are none."""
+        """Make up to `count` events in the watch buffer `reader` available to `Reader.read`, and
+        return True. Return False if no events are buffered.
+        """
         if not reader.events:
             return False
         for _ in range(min(count, len(reader.events))):
@@ -137,7 +142,9 @@ class WatchRegistry:
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """Reassign the watch subscription `feed`, because its node lags behind the others."""
+        """Cancel the watch subscription `feed` on its current node, which lags behind the leader,
+        and queue it for another node. The lagging node is avoided for a while.
+        """
         stream = feed.carrier
         if stream is not None:
             stream.rejected_until[feed.group] = now + AVOID_SECONDS * self._jitter()
@@ -158,7 +165,8 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return, for each group, the revision from which a new watch would continue this one.
+        """Return a mapping from each group to the revision at which a new watch must start in order
+        to miss no unprocessed event. `reader` is the event buffer of the watch to resume.
 
         The last event delivered counts as processed only when the next one is requested.
         """
@@ -170,7 +178,9 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return the time since which at least one node of this watch has sent nothing."""
+        """Return when the watch with the event buffer `reader` last received a message. If several
+        nodes serve the watch, return the time for the node that has been silent the longest.
+        """
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
 
@@ -182,7 +192,7 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to connect now.
+        """Return the links (per-node connection states) for which a stream should be opened now.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -240,7 +250,9 @@ class WatchRegistry:
         self._streams[link.address].wake_listeners()
 
     def unauthenticated(self, reason: str) -> None:
-        """End all watches because a node rejected the credentials, unless another is connected."""
+        """Handle a node's rejection of the client's credentials. If no watch stream is open to any
+        node, end all watches with `Unauthenticated`; otherwise do nothing.
+        """
         if not any(one.link.state is LinkState.READY for one in self._streams.values()):
             self.abandon(Unauthenticated(reason))
 
@@ -280,9 +292,10 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Ignore an event loop stall, because watches have no deadlines to extend.
+        """Do nothing. This is called after the event loop was blocked, so that deadlines can be
+        extended, but watches have no deadlines.
 
-        A stall cannot cause a disconnect either, because a silent node is probed first.
+        A blocked loop cannot cause a disconnect either, because a silent node is probed first.
         """
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
@@ -298,7 +311,10 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """Handle a subscription that its node has cancelled: move it, or fail the watch."""
+        """Handle the message `ended`, in which a node cancels the watch subscription `feed`.
+        Subscribe again if the error is temporary or requires a new login; otherwise end the watch
+        with the error.
+        """
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
             stream.link.unwanted = True
@@ -315,7 +331,9 @@ class WatchRegistry:
     # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """Queue the watch subscription `feed` for assignment to a node."""
+        """Add `feed`, a watch's subscription to one group, to those that need a node to serve
+        them.
+        """
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None
 

@@ -42,7 +42,9 @@ Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
 
 
 class Caller:
-    """Starts and awaits calls. `timeout` is the default deadline in seconds."""
+    """Sends a client's requests to the cluster and lets coroutines await the responses. `timeout`
+    is the default time limit of a request, in seconds.
+    """
 
     name_prefix = b""
     """The prefix of all recipe names: the client's namespace, if it has one."""
@@ -179,7 +181,9 @@ class Caller:
         return call, future
 
     def submit(self, call: Request) -> None:
-        """Queue a call that has its own promise. It is sent by the end of this loop iteration."""
+        """Queue `call` to be sent by the end of this event loop iteration. Its result is delivered
+        to `call.promise`, which the caller has already created.
+        """
         self.connections.pump().flush_soon()
         self.dispatcher.submit(call)
 
@@ -204,7 +208,7 @@ class Caller:
         return future
 
     def query_and_forget(self, route: Route, query: Query, decoder: Decoder[T]) -> None:
-        """Send a query like `send_and_forget`, ignoring its result."""
+        """Send `query` in the background without waiting, and ignore its result and any error."""
         with contextlib.suppress(KvorumError):  # the client is closed or has too many pending calls
             self._keep_in_background(self.start_query(route, query, decoder, None)[1])
 
@@ -256,7 +260,8 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Call `start` for each of `subjects` to send a request, and return all results.
+        """Send one request for each element of `subjects` by calling `start(element)`. Wait for the
+        responses, and return the results in the same order.
 
         The requests are sent in steps of at most `STEP_CALLS_MAX`. Errors are raised as in
         `finish_all`. A failed step ends the method.

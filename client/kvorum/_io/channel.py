@@ -75,9 +75,8 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """The client's end of an open frame stream, with async methods to read and write frames.
-
-    See `kvorum_proto/wire/stream.py`.
+    """The interface of an open connection from the client to a node, with async methods to read and
+    write whole messages (frames). See `kvorum_proto/wire/stream.py`.
     """
 
     async def read(self) -> bytes | None:
@@ -154,7 +153,9 @@ class Stream:
 
     @property
     def connection(self) -> DirectStream | None:
-        """The underlying `DirectStream`; None before the first write or with other transports."""
+        """The underlying connection if it is a `DirectStream`, which can send without awaiting.
+        None if the transport does not support that, or if the first write has not connected yet.
+        """
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None
 

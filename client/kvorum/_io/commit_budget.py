@@ -7,7 +7,8 @@ COMMIT_SHARE_MIN, COMMIT_SHARE_MAX = 0.05, 0.25
 
 
 class CommitBudget:
-    """Decides whether enough time remains to commit a retry.
+    """Tracks a transaction's deadline and how long its failed commits took, to decide whether there
+    is enough time for another attempt.
 
     A commit that is sent just before the deadline ends in UnknownOutcome, although the cluster is
     healthy. It is better to report the previous, definite failure.

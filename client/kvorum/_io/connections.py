@@ -179,7 +179,9 @@ class Connections:
                     closing.exception()
 
     def become_inherited(self) -> None:
-        """Disable the client after a fork. The parent's streams stay referenced but unused."""
+        """Make this client unusable in a forked child process. The connections inherited from the
+        parent stay referenced, but the child never uses them.
+        """
         self._unusable_reason = (
             "this client was created before a fork, in another process; create a new one in the "
             "child"

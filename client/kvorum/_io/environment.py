@@ -29,7 +29,9 @@ async def resolve_name(name: DnsName) -> Answer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
-    """The dependencies of a client. The defaults are the real implementations."""
+    """The functions through which a client uses the network, DNS, randomness and the clock. The
+    defaults use the real system; tests can replace them.
+    """
 
     connect: Connect = Stream
     dial: Dial = dial
@@ -46,7 +48,9 @@ class Environment:
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
     ) -> "Environment":
-        """Return a copy of this environment that connects with `transport`, `tls` and `login`."""
+        """Return an `Environment` like this one whose connections use the protocol `transport`, the
+        TLS settings `tls` (None for plaintext) and the credentials `login` (None for no login).
+        """
         if transport == "frames" and tls is None and login is None:
             return self
         connector = Connector(transport, tls, login)

@@ -83,7 +83,8 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait for any login in flight to finish, starting one at `address` if necessary.
+        """Wait until one of the login requests that are in flight finishes. First send a login
+        request to the node at `address` if there is no other request worth waiting for.
 
         Logins at other nodes are awaited only until the event loop time `wait_until`. Return the
         result of the login at `address` if it has finished, otherwise None. Raises StreamBroken if
@@ -192,7 +193,9 @@ async def _call(address: str, dial: DialPlain, method: str, request: Message, ki
 
 
 class LoggedIn:
-    """A stream that was opened with a token. `discard_token` invalidates that token."""
+    """Wraps a stream that was authenticated with a login token. If the node rejects the token, the
+    wrapper calls `discard_token`, so that the next connection can log in again.
+    """
 
     def __init__(self, stream: Dialled, discard_token: Callable[[], bool]) -> None:
         self.wrapped = stream
@@ -201,7 +204,9 @@ class LoggedIn:
         self.close = stream.close
 
     async def read(self) -> bytes | None:
-        """Return the next frame. Raise StreamBroken, without a status if a retry may succeed."""
+        """Return the next frame, or raise `StreamBroken`. If the node rejected the login token and
+        a new login is possible, the error has no gRPC status, so that the client reconnects.
+        """
         try:
             return await self.wrapped.read()
         except StreamBroken as broken:

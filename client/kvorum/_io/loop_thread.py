@@ -38,7 +38,8 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """A coroutine that the loop runs for the thread that created this object.
+    """One call of the blocking client: a coroutine that runs in the event loop's thread while the
+    calling thread waits for its result.
 
     If the thread is interrupted before it gets the result, `undo` releases what the coroutine
     acquired, unless the result is False. Methods that change the state run in the loop.
@@ -109,10 +110,11 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Wait briefly for the event loop to pass a callback to this thread, and run it.
+        """Run the next callback that the coroutine has passed to the calling thread with
+        `delegate`, waiting briefly for one to arrive.
 
-        Called by the waiting thread. Also returns on a timeout or when the coroutine finishes, so
-        the caller must check the state of the call.
+        Called by the thread that waits for the coroutine. Also returns on a timeout or when the
+        coroutine finishes, so the caller must check the state of the call.
         """
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
@@ -122,7 +124,8 @@ class LoopCall(Generic[T]):
                 callback()
 
     def wait_to_settle(self) -> None:
-        """Wait briefly for the coroutine to finish, after the waiting thread was interrupted.
+        """Block briefly to let an abandoned coroutine finish. A thread calls this after its wait
+        for that coroutine was interrupted, for example by Ctrl-C.
 
         Unlike `run_callbacks`, this discards a callback instead of running it.
         """
@@ -130,7 +133,7 @@ class LoopCall(Generic[T]):
             self._callbacks.get(timeout=WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
-        """Schedule `callback` in the waiting thread."""
+        """Queue `callback` to run in the application thread that is blocked on this call."""
         self._callbacks.put(callback)
 
     def answer(self) -> T:
@@ -159,7 +162,8 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Wrap a user's function in a coroutine that runs it in the waiting thread.
+    """Return an async wrapper for the application's `function`. The wrapper runs `function` in the
+    thread that called the blocking client, not in the event loop's thread.
 
     Methods that accept a function must therefore await its result if that is awaitable.
     """
@@ -282,7 +286,9 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """Create a call without starting it."""
+        """Create a `LoopCall` that will run the coroutine function `work` in this event loop, but
+        do not start it. `undo` reverts the effect of `work` if the calling thread is interrupted.
+        """
         return LoopCall(self, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:

@@ -49,14 +49,17 @@ Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=
 
 
 class Core(Protocol[Frame_contra]):
-    """The sans-I/O state machine that a `Pump` drives. `now` is the event loop time in seconds."""
+    """The interface of the client's protocol logic, which does no I/O. A `Pump` passes network and
+    timer events to it, and sends the frames that it returns. In all methods, `now` is the event
+    loop time in seconds.
+    """
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
         """Return the frames to write now."""
         ...
 
     def links_to_open(self) -> list[Link]:
-        """Return the links to connect now.
+        """Return the links (per-node connection states) for which a stream should be opened now.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -93,7 +96,8 @@ class Core(Protocol[Frame_contra]):
 
 
 class FrameQueue:
-    """The outgoing frames of one stream. Marks the link as congested when too much is queued.
+    """The queue of frames that wait to be written to one stream. When too much is queued, it sets
+    `link.congested`, so that the client stops sending new requests to that node.
 
     Frames wait for the writer task, unless `connection` can send them immediately.
     """
@@ -139,7 +143,9 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """Connects a sans-I/O state machine to timers and to the streams that `connect` opens.
+    """Performs the I/O for `core`, a protocol state machine that does none itself. It opens streams
+    with `connect`, passes received frames to `core`, writes the frames that `core` returns, and
+    runs its timers.
 
     `frame` is the message type that nodes send. DNS names are resolved while the core is active.
     """
@@ -187,7 +193,8 @@ class Pump(Generic[Frame]):
             self._send()
 
     def check_loop(self) -> None:
-        """Raise `WrongLoop` if the running event loop is not the pump's.
+        """Raise `WrongLoop` if the running event loop is not the one in which this object was
+        created.
 
         `get_running_loop` costs a system call. A thread runs one loop at a time, so it is usually
         enough to check that the pump's loop is running in this thread.
@@ -262,7 +269,10 @@ class Pump(Generic[Frame]):
     # --- One link ---
 
     async def _serve(self, link: Link) -> None:
-        """Open a stream and read it until it breaks; always report the end to the core."""
+        """Connect to the node of `link`, exchange handshakes, and pass each received frame to the
+        protocol state machine. When the stream ends for any reason, report that to the state
+        machine.
+        """
         reason = "the client closed the stream"
         is_unauthenticated = False
         stream = self._connect(link.address, self._method)

@@ -30,7 +30,9 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Raises `error` from an `async with` block if its lock or lease is lost. Blocks may nest."""
+    """Makes an `async with` block raise the exception class `error` if the lock or lease that the
+    block holds is lost. With `cancel`, the loss also cancels the block. Blocks may nest.
+    """
 
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
         if cancel and is_for_thread():
@@ -60,7 +62,9 @@ class LossGuard:
         self._has_cancelled = False
 
     def enter(self) -> None:
-        """Record that the current task has entered the guarded `async with` block."""
+        """Record that the current task has entered an `async with` block that holds the lock or
+        lease, so that the task can be cancelled on loss if that is enabled.
+        """
         self._depth += 1
         if self._cancel and self._depth == 1:
             self._task = asyncio.current_task()
@@ -75,7 +79,10 @@ class LossGuard:
             self._has_cancelled = self._task.cancel()
 
     def exit(self, error: BaseException | None) -> KvorumError | None:
-        """Record that the block ended with `error`; return the error to raise instead, if any."""
+        """Record the end of an `async with` block; `error` is the exception that it raised, or
+        None. If the lock or lease was lost, return the exception that reports the loss. Return None
+        if nothing was lost, or if an unrelated `error` should propagate.
+        """
         task = self._task
         self._depth -= 1
         if not self._depth:

@@ -762,7 +762,9 @@ async def exchange(
     *,
     keep_lease: bool = False,
 ) -> int:
-    """Write `value` if `condition` holds and return the revision; otherwise raise `Conflict`."""
+    """Compare-and-set: store `value` under `key` if `condition` is true, and return the revision of
+    the write. Otherwise raise `Conflict`, which carries the key's current item.
+    """
     batch = CommandBatch()
     message = batch.submissions.add().txn
     message.compares.append(condition.message)

@@ -112,9 +112,8 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Reject further puts with this lease, and return its lease in each partition.
-
-        The caller must revoke the returned leases.
+        """Mark this `Lease` as ended, so that puts can no longer use it. It is granted separately
+        in each partition; return those grants, which the caller must revoke.
         """
         self._is_open = False
         while self._unconfirmed:
@@ -170,12 +169,16 @@ class Lease:
         )
 
     def _loss(self) -> str | None:
-        """Return why the lease has expired by the local clock, or None if it is valid."""
+        """Check by the local clock whether this lease has gone unrenewed for its whole TTL in any
+        partition. If so, return a message that explains the expiry; otherwise return None.
+        """
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
         return next(filter(None, overdue), None)
 
     def _part_ended(self, reason: str) -> None:
-        """End the lease in all partitions, because it was lost in one of them."""
+        """Handle the loss of this lease in one partition: revoke it in all other partitions, and
+        report it as lost with the message `reason`.
+        """
         self._leases.drop(self._end())
         self._guard.lose(reason)
 
@@ -196,7 +199,9 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Ensure that the `Lease` object `lease` is granted in `group`. Do nothing for a plain id."""
+    """Grant `lease` in the partition `group`, unless it already exists there. Only `Lease` objects
+    are granted on demand; do nothing if `lease` is an integer id or None.
+    """
     original = asynchronous(lease)
     if isinstance(original, Lease):
         await original._grant_in(group)

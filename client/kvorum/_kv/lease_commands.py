@@ -252,7 +252,9 @@ class _Broadcast:
         return results, errors
 
     async def revoke(self, lease: int, groups: Collection[int]) -> bool:
-        """Revoke `lease` in `groups` unless the deadline has passed; return whether it is gone."""
+        """Revoke the lease with the id `lease` in each of `groups`. Return True if it no longer
+        exists in any of them, and False if a request failed or the deadline had already passed.
+        """
         if self._remaining() <= 0:
             return False
         command = Submission()
@@ -264,9 +266,11 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether `lease` is of the kind that must exist in every group, not only `groups`.
+        """Return whether the lease with the id `lease` should exist in every partition. That is
+        true for leases from `grant_lease`, but not for those of `Lease` objects or of a put with a
+        TTL.
 
-        That holds for leases from `grant_lease`, but not for `Lease` objects or the TTL of a put.
+        `groups` are the partitions in which the lease is known to exist.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False

@@ -52,7 +52,8 @@ class LeaseKeeper:
     def keep(
         self, group: int, lease: int, *, ttl: float, since: float, ended: Callable[[str], None]
     ) -> KeptAliveLease:
-        """Start renewing a lease whose grant was sent at `since`, a time from `now`.
+        """Start renewing the lease with the id `lease` in `group`, and return its renewal state.
+        `since` is the time, from `self.now()`, at which the request to grant the lease was sent.
 
         If the lease is lost, `ended` is called with the reason before the cluster can expire it.
         """
@@ -72,7 +73,9 @@ class LeaseKeeper:
         return kept_lease.overdue(self.now())
 
     def drop(self, kept_leases: Iterable[KeptAliveLease]) -> "set[asyncio.Future[int]]":
-        """Stop renewing the leases and revoke them; return the revocations without waiting."""
+        """Stop renewing `kept_leases` and send requests to revoke them. Return the futures of those
+        requests without awaiting them.
+        """
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
             future

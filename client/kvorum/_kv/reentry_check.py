@@ -10,7 +10,8 @@ from kvorum._errors import InvalidRequest
 
 
 class ReentryCheck:
-    """Rejects a second `async with` entry. Wrap `__aenter__` in it, and call `leave` on exit.
+    """Raises `InvalidRequest` if an object is entered with `async with` while it is already in use.
+    The object runs its `__aenter__` code inside `with check:`, and calls `check.leave()` on exit.
 
     >>> check = ReentryCheck("this Job object is already in use")
     >>> with check:

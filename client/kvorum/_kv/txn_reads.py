@@ -24,7 +24,9 @@ _RANGE: Decoder[wire.RangeResult] = Decoder("range", lambda result: result.range
 
 
 class _Write(NamedTuple):
-    """A key or range that a txn changed. `position` is the operation's index in execution order."""
+    """A key or key range that one operation of a txn modified. `position` is the index of that
+    operation among all operations that the txn executed.
+    """
 
     position: int
     key: bytes
@@ -32,7 +34,9 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A truncated result of a txn, and the query that reads it again at the txn's revision."""
+    """A read in a txn for which the node returned an incomplete `result`. `query` repeats that read
+    at the revision that the txn saw.
+    """
 
     query: wire.Query
     result: wire.RangeResult
@@ -100,7 +104,9 @@ async def complete_reads(
 
 
 def has_truncated_reads(txn: wire.Txn, response: wire.TxnResult) -> bool:
-    """Return whether `complete_reads` has anything to do."""
+    """Return whether `response`, the result of `txn`, contains a get or count that the node
+    truncated. Such reads must be repeated to get their full results.
+    """
     return any(_truncated(list(_executed(txn, response))))
 
 
@@ -127,7 +133,9 @@ def _executed(
 def _truncated(
     steps: Sequence[tuple[wire.Operation, wire.Result]],
 ) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
-    """Yield the position, request and result of each truncated get or count."""
+    """Yield `(index, request, result)` for each get or count whose result the node truncated.
+    `steps` has the operations that a txn executed, each with its result.
+    """
     for position, (operation, result) in enumerate(steps):
         if result.range.next_key and (operation.range.count_only or not operation.range.range_end):
             yield position, operation.range, result.range
@@ -147,7 +155,8 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return a revision at which repeating `read` gives the result that it had inside the txn.
+    """Return a revision at which `read`, one operation of a txn, can be repeated with the same
+    result. `position` is its index in the txn, and `writes` are the changes that the txn made.
 
     Return 0 if there is no such revision. All writes of a txn share the revision `last`, so no
     revision shows a range that was changed both before and after the read. Two nested txns can do

@@ -124,7 +124,9 @@ class Watch:
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Start the watch if necessary; return its event buffer and the `Pump` that fills it."""
+        """Start this watch unless it is already running. Return the buffer that receives its
+        events, and the `Pump` that performs its network I/O.
+        """
         if self._reader is None:
             if self._beginning is None or self._beginning.cancelled():
                 self._beginning = asyncio.ensure_future(self._find_begins())
@@ -219,7 +221,9 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: float | None, count: int) -> bool:
-        """Call `_take` with a timeout; return False if no event arrived."""
+        """Wait at most `timeout` seconds for events, and make up to `count` of them available to
+        `_read`. Return whether any arrived. Raise `ClientClosed` if the watch is closed.
+        """
         try:
             async with asyncio.timeout(timeout):
                 if not await self._take(count):
@@ -231,11 +235,15 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """Return the next event fetched by `_take`, or None. Thread-safe."""
+        """Return the next event without waiting, or None if none is ready. Events become ready when
+        the `_take` method moves them out of the receive buffer. Thread-safe.
+        """
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:
-        """Wait for events and fetch up to `count`; return False if the watch is closed."""
+        """Wait until this watch has events, make up to `count` of them available to `_read`, and
+        return True. Return False if the watch is closed, and raise its error if it has failed.
+        """
         reader, pump = await self._begin()
         watches = self._connections.watches
         while True:
@@ -277,7 +285,9 @@ class Watch:
         return wanted.done()
 
     async def _check(self) -> None:
-        """Move the watch away from nodes that lag behind their leaders."""
+        """Check that the nodes that serve this watch have reached the leaders' current revisions.
+        If a node is still behind after several checks, move its part of the watch to another node.
+        """
         reader, pump = await self._begin()
         with contextlib.suppress(Unavailable, DeadlineExceeded):
             revisions = await self._revisions(self._timeout)
@@ -294,7 +304,7 @@ class Watch:
             pump.flush_soon()
 
     def present(self) -> AsyncIterator[Event]:
-        """Iterate over the items that exist at the start of the watch.
+        """Iterate over the keys that already exist in the watched range when the watch starts.
 
         Together with the watch's own events, this gives the complete state without a gap.
 
@@ -358,7 +368,9 @@ class Watch:
         return self._connections.watches.places(self._reader)
 
     async def _locate(self) -> None:
-        """Fetch a progress notification from each group, to update the watch's resume revisions."""
+        """Ask each node that serves this watch up to which revision it has sent all events, and
+        wait for the responses. This updates the revisions from which the watch can be resumed.
+        """
         reader, pump = await self._begin()
         for feed in reader.feeds:
             progress = pump.loop.create_future()
@@ -368,7 +380,8 @@ class Watch:
 
     @property
     def stale_for(self) -> float:
-        """The seconds since the last message from a node; normally a few at most.
+        """The seconds since this watch last received a message from a node that serves it. Nodes
+        respond even when no key changes, so this is normally a few seconds at most.
 
         It grows while the client searches for a node to serve the watch. Events are then delayed,
         but not lost.
@@ -426,9 +439,8 @@ class BlockingWatch(BlockingContext[Watch]):
 
 
 def _as_places(given: Any) -> dict[int, int]:
-    """Parse resume revisions by group (`Watch.places`), which may have been stored as JSON.
-
-    `given` is a mapping or a list of pairs.
+    """Convert the `from_revision` argument `given` to a dict from group number to revision. `given`
+    is a saved value of `Watch.places`: a mapping or a list of pairs, possibly loaded from JSON.
     """
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}

@@ -163,7 +163,9 @@ class DoubleBarrier:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when this party's lease is lost; others may leave without it."""
+        """An event that is set when this client's lease on the barrier is lost. The other clients
+        may then leave the barrier without waiting for this one.
+        """
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
@@ -201,7 +203,8 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Let `parties` pass the barrier, by atomically writing this party's token into their keys.
+        """Let the waiting clients pass the barrier. `parties` are their keys; one txn writes the
+        fencing token of `contender`, this client's entry, into all of them.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -252,9 +255,10 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the first `parties` waiting parties, if `own` is the last of these keys.
+    """Return the keys of a full set of `parties` waiting clients, if this client completes the set.
+    Otherwise return an empty list. `state` has the barrier's keys, and `own` is this client's key.
 
-    Otherwise, return an empty list.
+    The set consists of the oldest keys with an empty value. Its newest key completes it.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

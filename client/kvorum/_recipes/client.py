@@ -27,7 +27,8 @@ class Hold:
 
 
 class Turn:
-    """Serializes one client's updates of a key, and caches the last item seen.
+    """The state that one client's concurrent updates of a key share: a local lock that lets them
+    run one at a time, and the key's last known `Item`.
 
     `item` was current at some moment after `since`, so an update that started before `since` can
     use it instead of reading again.

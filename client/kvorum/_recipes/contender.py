@@ -66,7 +66,9 @@ class Contender:
         return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
 
     async def leave(self) -> None:
-        """Revoke the lease, and wait until the cluster confirms or proves unreachable."""
+        """Leave the wait queue by revoking this entry's lease, which deletes its key. Wait until
+        the cluster confirms the revocation or turns out to be unreachable.
+        """
         await self._leases.give_up(self.kept_lease)
 
     def abandon(self) -> None:
@@ -127,7 +129,9 @@ async def contend(
 
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
-    """Retry `step` during outages and return its result, or None once the lease is lost."""
+    """Await `step()` and return its result, retrying after `Unavailable` and `DeadlineExceeded`.
+    Return None instead if the wait queue entry `contender` has lost its lease.
+    """
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded):
             return await step()

@@ -125,7 +125,8 @@ class Lock:
     # --- Acquiring ---
 
     async def acquire(self) -> int:
-        """Wait for the lock and acquire it. A cancelled or failed call leaves nothing behind.
+        """Wait for the lock and acquire it. If the call fails or is cancelled, the client neither
+        holds the lock nor stays in its wait queue.
 
         Returns:
             The fencing token.
@@ -200,12 +201,15 @@ class Lock:
         self._entered.append(hold)
 
     def _lose(self, contender: Contender, reason: str) -> None:
-        """Report the lock as lost, unless the ended lease belongs to an earlier acquisition."""
+        """Handle the loss of the lease of `contender`, an entry in the lock's wait queue. Report
+        the lock as lost if that entry is the current acquisition; ignore entries of earlier ones.
+        """
         if self._guarded is not None and self._guarded.contender is contender:
             self._guard.lose(reason)
 
     async def _take(self, begin: Begin | None) -> bool:
-        """Acquire the local lock, then the distributed lock; return whether that succeeded.
+        """Acquire the lock, and return whether that succeeded. First take an in-process lock that
+        excludes the other users of this object, then take the lock in the cluster.
 
         `begin` is called before waiting for others. If it is None, the method does not wait.
         """

@@ -23,7 +23,9 @@ PAUSE_SECONDS = 0.05
 
 
 class Mirror(dict[bytes, bytes]):
-    """The values of a range by key, as of `revision`. The range must fit in memory."""
+    """An in-memory copy of a key range, as a dict from key to value. The `revision` attribute is
+    the revision that the copy reflects. The range must fit in memory.
+    """
 
     revision = 0
 

@@ -30,7 +30,8 @@ Change: TypeAlias = Callable[[bytes | None], Bytes | Awaitable[Bytes | None] | N
 
 
 class Optimistic:
-    """Updates one key without a lock, and counts attempts and conflicts.
+    """Updates one key by optimistic concurrency control: it reads the value, computes a new one,
+    and retries if another client wrote the key meanwhile. It counts attempts and conflicts.
 
     Created by `AsyncClient.optimistic`; do not construct it directly. If a large share of the
     attempts conflict, a lock is more efficient; for integers, `AsyncClient.increment` never
@@ -135,7 +136,9 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Write `value` if the key is unchanged since `turn.item`. The key keeps its lease."""
+        """Store `value` and return the new item, if the key still matches the cached item
+        `turn.item`; otherwise raise `Conflict`. The key keeps its lease.
+        """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease
         condition, timeout = is_unchanged(self._key, item), self._remaining(deadline)

@@ -132,7 +132,8 @@ class Party:
         return f"<Party {self._name!r}>"
 
     def join(self, value: Bytes = "") -> Presence:
-        """Create a membership that lasts for an `async with` block.
+        """Return an async context manager that makes this client a member of the party while its
+        block runs.
 
         Args:
             value: The value that other clients see, such as an address.

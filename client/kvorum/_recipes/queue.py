@@ -89,7 +89,8 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Return the job that is assigned to `consumer` and the keys of the consumers ahead of it.
+    """Return `(job id, keys of earlier consumers)` for the waiting consumer with the key
+    `consumer`. `lines` are the queue's keys for waiting consumers, jobs and claims on jobs.
 
     The k-th waiting consumer gets the k-th free job. The job is empty if there are too few jobs.
 
@@ -331,7 +332,9 @@ class Queue:
     # --- Used by Job ---
 
     async def _take(self, begin: Begin) -> Taken | None:
-        """Wait for a job and claim it; return None if the lease was lost."""
+        """Register as a waiting consumer with a new lease, wait for a job, claim it and return it.
+        Return None if that lease is lost first. `begin` is called if no job is available yet.
+        """
         contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
         try:
             taken = await while_held(contender, lambda: self._wait(contender, begin))
@@ -348,7 +351,8 @@ class Queue:
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Watch the queue until a job is claimed; return None if the consumer's key is deleted.
+        """Watch the queue until the waiting consumer `contender` can claim a job; claim and return
+        that job. Return None if the consumer's key is deleted first.
 
         `begin` is called when no job is available yet.
         """
@@ -379,7 +383,9 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Claim `job`; return None if it is no longer free or the consumer's key is deleted.
+        """Atomically claim the job with the id `job` for the waiting consumer `contender`, and
+        return it. Return None if the job is finished or already claimed, or if the consumer's key
+        was deleted.
 
         The order of the operations matters: watchers must never see the job free and its consumer
         gone.

@@ -163,7 +163,8 @@ class View(Mapping[bytes, Item]):
 
     @property
     def stale_for(self) -> float:
-        """The seconds since the last message from a node; normally a few at most.
+        """The seconds since this view last received a message from a node that updates it. Nodes
+        respond even when no key changes, so this is normally a few seconds at most.
 
         While it grows, the view serves cached items. Missing changes arrive when a node is
         reachable again.

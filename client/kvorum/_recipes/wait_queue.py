@@ -77,7 +77,8 @@ class WaitQueue:
         return min(present, key=attrgetter("token"), default=None)
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """Return the keys in `pages`, which are the queue entries directly ahead of this client.
+        """Return the keys of the wait queue entries directly ahead of this client. `pages` are the
+        results of the range reads that fetched those entries.
 
         Raise `LimitExceeded` if the nodes' page size is too small to return enough of them.
         """
@@ -90,7 +91,9 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait until the queue entry `contender` holds the lock or a permit, or loses its lease."""
+        """Wait until the wait queue entry `contender` is far enough forward to hold the lock or a
+        permit, or until its lease is lost. `ahead` has the keys of the entries in front of it.
+        """
         revision = contender.token
         while len(ahead) >= self._capacity:
             await self._until_left(ahead[: self._known], revision, contender)
@@ -100,7 +103,9 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough keys in `ahead` are deleted to free a permit, or the lease is lost."""
+        """Wait until enough of the wait queue keys `ahead` are deleted after `revision` to free a
+        permit. Return early if `contender`, the entry that waits behind them, loses its lease.
+        """
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
@@ -131,5 +136,7 @@ class WaitQueue:
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
-    """Return a query for the last `limit` keys in `[start, end)`, which are the newest."""
+    """Return a request for the last `limit` keys in `[start, end)`, in descending order and without
+    values. In a wait queue, these are the entries that joined most recently.
+    """
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

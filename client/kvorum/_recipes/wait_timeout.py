@@ -19,10 +19,9 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Provide a function that starts a timer for the `async with` block.
-
-    If the block is still running `timeout` seconds after the first call of that function, it raises
-    `error`. A `timeout` of None means no limit.
+    """Limit the duration of an `async with` block, counting from when the block first calls the
+    yielded function. If the block is still running `timeout` seconds later, raise the exception
+    class `error`. A `timeout` of None means no limit.
     """
     seconds = None if timeout is None else as_timeout(timeout)
     try:

@@ -43,14 +43,16 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 
 
 class MaybePrepared(Locked):
-    """A retried prepare was rejected as LOCKED, but an earlier attempt may hold the locks.
+    """The prepare request of a two-phase commit was resent and then rejected as LOCKED. The first
+    attempt may still have succeeded, so this transaction may hold locks in that group.
 
     Below feature level 5 a leader rejects a prepare at admission, without consulting the session.
     """
 
 
 def identity_of(text: str) -> TransactionId:
-    """Parse the result of `text_of`; raise `InvalidRequest` if `text` is invalid.
+    """Parse a transaction id of the form `<hex number>-<primary group>-<expiry time>`, as `text_of`
+    formats it. Raise `InvalidRequest` if `text` is invalid.
 
     >>> identity_of("000102030405060708090a0b0c0d0e0f-3-1700").primary
     3
@@ -134,7 +136,9 @@ class Coordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process the responses to one phase and start the next; raise if the commit fails."""
+        """Process the groups' `responses` to the current phase of the two-phase commit, and advance
+        to the next phase. Raise if the commit failed or its outcome cannot be determined.
+        """
         match self.phase:
             case Phase.PREPARE:
                 self._prepared(responses)
@@ -146,7 +150,9 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the abort to send to the primary group if the commit is abandoned now.
+        """Return the command that aborts this transaction, for use if the client stops in the
+        middle of the commit. It goes to the primary group, which records whether the transaction
+        committed.
 
         Return None if no group may hold locks or the commit has finished. The primary forwards it
         to the groups that may hold locks. If it is lost, they query the primary after `not_after`.
@@ -187,7 +193,10 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the primary group's report of the outcome, after the decision got no response."""
+        """Process `response`, in which the group that decides this transaction reports whether it
+        committed. The client asks for this if its commit request got no response. Raise if the
+        transaction was aborted or its outcome stays unknown.
+        """
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:

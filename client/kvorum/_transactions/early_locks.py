@@ -22,7 +22,8 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Try to lock the keys in the read sets of `parts` against writes while the block runs.
+    """Try to lock the keys that a transaction has read, so that other clients cannot write them
+    during the `async with` block. `parts` has the transaction's reads and writes for each group.
 
     Yields a function that releases the locks early.
     """
@@ -47,7 +48,8 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a copy of `part` that locks the same read keys without checking their revisions.
+    """Return a request to lock the keys that `part`, a transaction's operations in one group, has
+    read. Unlike `part`, the request does not require that their revisions are unchanged.
 
     Locking then succeeds even if the values have changed. The key counts of its ranges are still
     validated.

@@ -82,7 +82,8 @@ async def lock(
     timeout: float,
     hold_seconds: float = HOLD_SECONDS_MIN,
 ) -> Answers:
-    """Request the lock from every group, and retry the requests that are rejected as LOCKED.
+    """Send each group its lock request from `messages`, and return the response or error of each
+    group. Retry for a short time in groups where another transaction holds a conflicting lock.
 
     The other groups keep their locks for `hold_seconds`; retries use less than half of that.
     """

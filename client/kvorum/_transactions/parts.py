@@ -31,7 +31,9 @@ Write: TypeAlias = Put | Delete | Increment
 
 
 def sum_of(value: bytes | None, increment: Increment) -> bytes:
-    """Apply `increment` to `value` exactly as the cluster would, including its errors.
+    """Return the result of applying `increment` to the decimal integer `value` (None counts as 0).
+    Like the cluster, raise `NotAnInteger` for an invalid value and `OutOfBounds` for an invalid
+    sum.
 
     >>> sum_of(None, Increment("n", 2)), sum_of(b"40", Increment("n", 2))
     (b'2', b'42')
@@ -79,7 +81,9 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """Return the item after `write`. Its revisions and version are 0 until the commit."""
+    """Return the item that `key` will have after the uncommitted operation `write`, or None for a
+    delete. `present` is the key's current item. The result's revisions and version are 0.
+    """
     match write:
         case Put():
             return Item(key, as_bytes(write.value, "value"), 0, 0, 0)
@@ -90,7 +94,9 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """The progress of a scan, and the number of keys that it found in each group."""
+    """The record of one scan in a transaction: how much of the key range the application has read,
+    and how many keys were found in each group. The commit uses it to detect conflicts.
+    """
 
     __slots__ = ("counts", "range", "range_end", "reverse", "start")
 
@@ -108,7 +114,7 @@ class Scanned:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
     def reach(self, key: bytes) -> None:
-        """Record that the caller has read the scanned range up to and including `key`."""
+        """Record that the application has iterated over this scan up to and including `key`."""
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
@@ -145,15 +151,19 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Return whether `revision` is the transaction's snapshot revision for `group`.
+        """Check that a read from `group` that returned `revision` is consistent with the
+        transaction's earlier reads. The first read of a group sets its snapshot revision; return
+        whether `revision` equals that.
 
-        The first call for a group sets that snapshot revision. Two concurrent first reads can
-        return different revisions; the later one is then retried.
+        Two concurrent first reads can return different revisions; the later one is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 
     def remember(self, key: bytes, item: Item | None) -> Item | None:
-        """Add `key` to the read set, and return `item` with this transaction's writes applied."""
+        """Record that the transaction read `item` (None if absent) for `key`, so that the commit
+        can detect a conflict. Return the item as modified by the transaction's own uncommitted
+        writes.
+        """
         self._reads[key] = 0 if item is None else item.mod_revision
         write = self.writes.get(key)
         return item if write is None else written_item(key, write, item)
@@ -233,10 +243,9 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Yield (key, item) for the scanned `page` and the keys in `own`, merged in scan order.
-
-    `own` has the keys that the transaction has written. A key that is not stored in the cluster
-    gets None as its item.
+    """Merge `page`, the items that a scan read from the cluster, with `own`, the keys that the
+    transaction has written. Yield `(key, item)` in scan order; `item` is None for a key that is
+    only in `own`.
 
     Merged keys are popped from the end of `own`.
     """

@@ -19,7 +19,8 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """Reserves the keys in `parts` for a transaction's next attempt, so that others must wait.
+    """A claim on the keys of a transaction that keeps conflicting. It makes competing transactions
+    wait, so that the next attempt can commit. `parts` has the keys to reserve in each group.
 
     Each group grants competing reservations in the order of its lock queue. Call `release` when the
     transaction has ended.
@@ -35,16 +36,22 @@ class Reservation:
         """A transaction uses the reservation by starting its number with this."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the read and write sets in `parts` have exactly the reserved keys."""
+        """Return whether this reservation covers exactly the keys that a transaction reads and
+        writes. `parts` has the transaction's reads and writes for each group.
+        """
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the read set of `parts` is not empty and equals the reserved read set."""
+        """Return whether a transaction reads at least one key, and reads exactly the keys that were
+        reserved for reading. `parts` has its reads and writes for each group; the writes are
+        ignored.
+        """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
-        """Wait until every group has granted the reservation, and return whether that happened.
+        """Wait until the keys are reserved in every group, and return True. Return False if
+        `deadline` passes first, a request fails, or the cluster does not support reservations.
 
         Each group keeps it for `hold_seconds`. `deadline` is a time of the event loop.
         """
@@ -64,7 +71,8 @@ class Reservation:
     async def _wait(
         self, group: int, hold_seconds: float, deadline: float, *, activate: bool
     ) -> bool:
-        """Request the reservation from `group`, and return whether it is granted before `deadline`.
+        """Ask `group` to reserve this transaction's keys for `hold_seconds`, and wait until it
+        does. Return True on success, and False if the request fails or `deadline` passes.
 
         While waiting, renew the reservations that other groups have already granted.
         """
@@ -86,7 +94,9 @@ class Reservation:
         return False
 
     def announce(self, hold_seconds: float) -> None:
-        """Request the reservation from all groups without waiting for the responses."""
+        """Ask every group to reserve this transaction's keys for `hold_seconds`, without waiting
+        for the responses. Do nothing if the cluster does not support reservations.
+        """
         if self._is_supported:
             self._requested.update(self._parts)
             self._send(list(self._parts), hold_seconds, activate=True)
@@ -130,7 +140,9 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
-    """Return each group's read and write set without values and revisions, ordered by group."""
+    """Return a copy of `parts`, a transaction's reads and writes for each group, that has only the
+    keys and ranges, without values or revisions. The groups are in ascending order.
+    """
     stripped = {}
     for group, part in sorted(parts.items()):
         keys = stripped[group] = TransactionPart(everything=part.everything)

@@ -41,7 +41,9 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The id of the current attempt's key reservation; empty if no keys are reserved."""
+        """The random id under which keys are reserved for this transaction's current attempt, so
+        that competing transactions wait. Empty if no keys are reserved.
+        """
         return b"" if self._reservation is None else self._reservation.ticket
 
     @property
@@ -51,7 +53,8 @@ class Retries:
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
-        """Wait for the next attempt, and return whether there is time for it.
+        """Wait before retrying a transaction that failed with `error`, either until its keys are
+        reserved or for a random delay. Return whether enough time remains for another attempt.
 
         `parts` is what the failed attempt has read and written, if it got as far as the commit.
         """
@@ -81,7 +84,9 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether to keep the reserved keys for a retry that reads and writes `parts`."""
+        """Return whether the keys that were reserved for the previous attempt should stay reserved
+        for the next one. `parts` has the reads and writes of the attempt that just failed.
+        """
         if self._reservation is None:
             return False
         if self._reservation.is_for(parts):

@@ -44,7 +44,9 @@ async def new_identity(
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Notify the deciding group of the final outcome, if necessary, without waiting."""
+    """Send `last_message`, a transaction's final commit or abort command, to the group `primary`,
+    which records the outcome. Do not wait for the response. Do nothing if `last_message` is None.
+    """
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
 

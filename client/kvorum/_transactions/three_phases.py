@@ -60,7 +60,9 @@ class ThreePhaseCoordinator:
                 return {}
 
     def answered(self, responses: Answers) -> None:
-        """Process the responses to one phase and start the next; raise if the commit fails."""
+        """Process the groups' `responses` to the current phase of the three-phase commit, and
+        advance to the next phase. Raise if the commit failed or its outcome cannot be determined.
+        """
         errors = [response for response in responses.values() if isinstance(response, KvorumError)]
         if self.phase is Phase.PREPARE:
             for error in errors:
@@ -81,7 +83,9 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the commit or abort for the primary group, or None if the outcome is unknown."""
+        """Return the final command of this three-phase commit: a commit if all groups confirmed the
+        second phase, or an abort if that phase never started. Otherwise return None.
+        """
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None
         others = [group for group in sorted(self._parts) if group != self._identity.primary]

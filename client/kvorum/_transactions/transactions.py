@@ -349,7 +349,10 @@ class Transaction:
                 retries.close()
 
     async def _end(self, retries: Retries) -> None:
-        """Commit the writes or, if there are none, validate the reads. Retry on locked keys."""
+        """Finish the transaction: commit its writes or, if it is read-only, verify that its reads
+        are consistent. If another transaction has locked a key, wait and retry where that can
+        succeed.
+        """
         loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))
         _check_sizes(parts)
