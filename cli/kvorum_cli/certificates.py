@@ -472,7 +472,9 @@ def _exists(path: Path) -> Stop:
 def _write(
     files: Files, key: ec.EllipticCurvePrivateKey, chain: Sequence[x509.Certificate], *, force: bool
 ) -> Made:
-    """Write both files or neither, replacing symlinks instead of following them."""
+    """Write the private key file and the certificate file: either both or neither. A symlink at
+    either path is replaced, not followed.
+    """
     secret = key.private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,

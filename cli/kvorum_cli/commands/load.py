@@ -56,7 +56,7 @@ class Report:
 
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
-        """Aggregate the samples of a phase that lasted `seconds`."""
+        """Build a report from the `samples` of a benchmark phase that lasted `seconds`."""
         latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns())
         return cls(plan, seconds, latencies, samples.failures)
 

@@ -89,7 +89,8 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Acquire the lock or leadership `wanted`, and release it when the `async with` block ends.
+    """Acquire `wanted`, a lock or an election's leadership, for the duration of an `async with`
+    block.
 
     While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
     or if it is held and `wait` is false.
@@ -116,8 +117,8 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
 
 
 async def _holder(lock: Lock) -> str:
-    """Return the text that the holder of `lock` stored with it, or "another client" if the lock is
-    now free or has no such text.
+    """Return the text that identifies the current holder of `lock`, for use in a message. Return
+    "another client" if the lock is free or its holder stored no text.
     """
     holder = await lock.holder()
     return escape(holder.value) if holder is not None and holder.value else "another client"

@@ -105,7 +105,8 @@ def txn(file: str) -> None:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode the txn text, keeping invalid bytes and printing a warning about them.
+    """Decode `data`, the input of ``kvorum txn``, as UTF-8. Keep any invalid bytes, and print a
+    warning about them.
 
     Keys and values are bytes, so they may be intended; they may also come from a legacy encoding.
     """
@@ -117,8 +118,9 @@ def text_of(data: bytes, name: str) -> str:
 
 
 async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
-    """Run `program` as one atomic single-partition request (a txn). If it spans partitions or
-    exceeds a limit, run it as a multi-request transaction instead.
+    """Run the conditions and operations of `program` atomically. First try to send them as a single
+    request (`AsyncClient.txn`). If they span partitions or exceed a limit, fall back to a
+    transaction of several requests.
     """
     try:
         return await client.txn(when=program.when, then=program.then, otherwise=program.otherwise)

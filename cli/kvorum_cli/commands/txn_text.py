@@ -55,7 +55,7 @@ WORDS_MAX: Final = 20
 
 
 class TxnSyntaxError(ValueError):
-    """A syntax error in a txn. `line` starts at 1."""
+    """A syntax error in the input of ``kvorum txn``. `line` is the line number, starting at 1."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -82,7 +82,7 @@ class Word:
 
 @dataclass(slots=True)
 class Statement:
-    """A line number and the unconsumed words of that line."""
+    """One line of ``kvorum txn`` input: its number, and the words that are not parsed yet."""
 
     line: int
     words: list[Word]
@@ -121,7 +121,7 @@ class Statement:
 
 @dataclass(slots=True)
 class _Draft:
-    """A partially parsed txn."""
+    """The conditions and operations parsed so far from the input of ``kvorum txn``."""
 
     line: int
     heading: str = ""
@@ -137,7 +137,8 @@ class _Draft:
 
 
 def parse(text: str) -> Txn:
-    """Parse `text` into a Txn. Raise TxnSyntaxError if it is invalid.
+    """Parse `text`, the input of ``kvorum txn``, into conditions and operations. Raise
+    TxnSyntaxError if it is invalid.
 
     >>> txn = parse('''
     ... when

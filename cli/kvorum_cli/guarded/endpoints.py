@@ -40,11 +40,11 @@ class ClusterEndpoints:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that give a command the same cluster and namespace."""
+        """Environment variables that make a child process use the same cluster and namespace."""
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Record `addresses` as the current members.
+        """Record `addresses` as the addresses of the current cluster members.
 
         Behind a proxy or a forwarded port, loopback addresses are omitted: they refer to another
         machine, and locally they could lead to a different cluster.
@@ -90,8 +90,8 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter the context manager `taking`, which acquires a lock or a job. Then store the
-        current addresses of the cluster members, and yield the acquired object.
+        """Acquire a lock or a job by entering the context manager `taking`. Then save the current
+        addresses of the cluster members, and yield the lock or job.
         """
         async with self.following(client), taking as held:
             await self.refresh(client)

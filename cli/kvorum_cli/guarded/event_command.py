@@ -76,8 +76,9 @@ class EventCommand:
         return process.returncode
 
     async def _wait_for(self, waiting: Coroutine[Any, Any, object]) -> None:
-        """Await the coroutine `waiting` to its end. A cancellation is only recorded for later, so
-        that this process keeps forwarding signals to the running command.
+        """Run the coroutine `waiting` to completion, even if the current task is cancelled. The
+        cancellation is recorded and handled later, so that this process keeps forwarding signals to
+        the running command.
         """
         task = asyncio.create_task(waiting)
         while not task.done():

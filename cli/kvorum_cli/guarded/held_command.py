@@ -76,7 +76,7 @@ class Held(Protocol):
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the resource is lost."""
+        """An event that is set when the lock, leadership or job is lost."""
 
     @property
     def remaining(self) -> float:
@@ -96,7 +96,8 @@ async def run_while_held(
     stdin: BinaryIO | None = None,
     must_succeed: bool = False,
 ) -> int:
-    """Acquire a resource, run `command`, release the resource and return the exit code.
+    """Acquire a lock, leadership or job by entering `taking`, run `command`, and then release that
+    resource. Return the command's exit code.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
     additional environment variables. `stdin` replaces the inherited standard input.
@@ -178,7 +179,9 @@ class HeldCommand:
             await self._end()
 
     async def run(self, held: Held, variables: Mapping[str, str]) -> int:
-        """Run the command and return its exit code. Raise Stop if the resource was lost."""
+        """Run the command and return its exit code. Raise Stop if `held`, the lock, leadership or
+        job, is lost before the command exits.
+        """
         with handling_signals(PASSED_ON, lambda number: watchdog.send(self._group, number)):
             self._allow(held.remaining)
             self._terminal.lend_all(self._group)
@@ -200,8 +203,10 @@ class HeldCommand:
             raise Stop(Exit.LOST)
 
     async def _until_lost(self, held: Held) -> str:
-        """Keep postponing the time at which the watchdog process kills the command, until `held` is
-        lost or about to expire. Then return the reason, as a phrase for an error message.
+        """Wait until the lock, leadership or job `held` is lost or about to expire. Return the
+        reason, as a phrase for an error message.
+
+        While waiting, keep extending the deadline at which the watchdog process kills the command.
         """
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)

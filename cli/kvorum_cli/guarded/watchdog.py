@@ -72,8 +72,11 @@ def _next(pipe: int, until: float) -> bytes:
 
 
 def end(leader: int, marker: str, until: float) -> None:
-    """Terminate the process group of `leader` and its descendants. Send SIGTERM first unless the
-    deadline `until` has passed, and SIGKILL after a grace period that ends no later than that.
+    """Terminate the process `leader`, its process group and its descendants. Send SIGTERM, wait for
+    a grace period, then send SIGKILL.
+
+    The grace period ends no later than the deadline `until`. If that deadline has already passed,
+    send only SIGKILL.
     """
     deadline = min(until, now() + GRACE_SECONDS)
     groups = groups_below(leader, marker)

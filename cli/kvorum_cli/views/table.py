@@ -63,7 +63,9 @@ class NodeView:
 
     @property
     def groups(self) -> tuple[GroupStatus, ...]:
-        """The node's partition groups, excluding the catalog."""
+        """The status of each partition's Raft group on this node. The catalog group, which stores
+        cluster metadata, is excluded.
+        """
         if self.status is None:
             return ()
         return tuple(group for group in self.status.groups if group.group != CATALOG_GROUP)

@@ -158,7 +158,9 @@ async def node_status(
 
 
 def foreign_reason(node: NodeStatus, cluster_id: bytes) -> str | None:
-    """Describe a node of another cluster; None if it belongs to this cluster or to none yet."""
+    """Return an error message if `node` belongs to a cluster other than `cluster_id`. Return None
+    if the IDs match or either one is not known yet.
+    """
     if not cluster_id or node.cluster_id in (b"", cluster_id):
         return None
     return f"belongs to another cluster, {node.cluster_id.hex()}"

@@ -22,7 +22,10 @@ Balancing: TypeAlias = Literal["sticky", "round_robin", "least_loaded"]
 
 
 class Balancer:
-    """Divides requests among replicas. `now` is monotonic time; `jitter` returns [0, 1)."""
+    """Load balances reads across the replicas of a group.
+
+    In all methods, `now` is the monotonic time. `jitter` returns a random number in [0, 1).
+    """
 
     def __init__(
         self, directory: Directory, balancing: Balancing, jitter: Callable[[], float]
@@ -34,7 +37,7 @@ class Balancer:
 
     def adopt(self, route: Route) -> None:
         """Enable load balancing for `route`, a new queue of reads that any replica may serve. Do
-        nothing if the client's balancing mode is "sticky", which keeps reading from one node.
+        nothing in the "sticky" balancing mode, in which the client keeps reading from one node.
 
         The round-robin order starts at a random node.
         """
@@ -43,9 +46,8 @@ class Balancer:
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the links to open so that the reads queued in `route` can be load balanced. They
-        lead to disconnected replicas that are healthy, or that failed and are due to be tried
-        again.
+        """Return the closed connections that should be opened to load balance the reads in the
+        queue `route`. Include each replica that is healthy or is due to be retried after a failure.
         """
         return [
             link
@@ -54,9 +56,9 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Distribute the requests queued in `route` among the healthy replicas, and yield the link
-        to each chosen replica. Before each yield, `route.share` is set to the number of requests to
-        send on that link.
+        """Distribute the requests in the queue `route` among the healthy replicas. Yield the
+        connection to each chosen replica. Before each yield, set `route.share` to the number of
+        requests to send on it.
 
         Stops when the route is empty or no replica is healthy.
         """
@@ -76,8 +78,9 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Split the reads queued in `route` among the connections `targets`. Yield each connection,
-        least loaded first, after setting `route.share` to the number of reads to send on it.
+        """Split the reads in the queue `route` among the connections `targets`. Yield each
+        connection, least loaded first. Before each yield, set `route.share` to the number of reads
+        to send on it.
 
         Ties follow the round-robin order of `links`, the connections to all replicas.
         """
@@ -94,8 +97,9 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Check the nodes that the overdue `calls` were sent to, and mark those that have stopped
-        responding as suspect. Queue a call for resending if all of its nodes are suspect.
+        """Handle `calls` whose responses are overdue. If a node that received one has stopped
+        responding, mark it as suspect. Queue a call for resending if all nodes that received it are
+        suspect.
         """
         for call in calls:
             for link in call.carriers:

@@ -69,7 +69,9 @@ class Outcome:
 
 
 class Call:
-    """The state shared by queries and commands. Times are in seconds."""
+    """One client request and the state of its delivery. This is the base class of reads
+    (`QueryCall`) and writes (`CommandCall`). Times are in seconds.
+    """
 
     __slots__ = (
         "arm",
@@ -116,8 +118,8 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this call that is already complete. A connection tracks the copy in
-        place of the original in order to discard a late response.
+        """Return a copy of this call that is marked as complete. A connection replaces the original
+        with this copy, so that a late response is discarded.
         """
         settled = copy(self)
         settled.promise = Outcome()
@@ -217,7 +219,9 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Encode the command without a session."""
+        """Serialize this write without a client session, so the cluster cannot detect duplicates of
+        it. `repeatable` is whether it is safe to resend anyway.
+        """
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
         self.repeatable = repeatable

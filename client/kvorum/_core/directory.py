@@ -26,7 +26,9 @@ PROBE_SECONDS = 0.250
 
 
 class Directory:
-    """The links to all known nodes, in order of discovery."""
+    """The client's connections to all known nodes, in order of discovery. It also tracks the
+    replicas and the leader of each group.
+    """
 
     def __init__(self, endpoints: Sequence[Endpoint], jitter: Callable[[], float]) -> None:
         assert endpoints, "a client needs an endpoint"
@@ -48,7 +50,9 @@ class Directory:
     # --- Cluster information ---
 
     def learn(self, hello: ServerHello) -> dict[int, str]:
-        """Record the nodes, replicas and leaders in a node's handshake; return the leaders."""
+        """Record the cluster layout from a node's handshake: node addresses, replicas and leaders.
+        Return the leader's address for each group that has one in the handshake.
+        """
         self.level = max(self.level, hello.level)
         table = hello.table
         if table.catalog_index > self._catalog_index:
@@ -64,7 +68,9 @@ class Directory:
         return named
 
     def looked_up(self, name: DnsName, answer: Answer, now: float) -> None:
-        """Record the result of a DNS lookup and add its addresses."""
+        """Record `answer`, the result of the DNS lookup of `name`. Add the resolved addresses to
+        the known endpoints.
+        """
         self.names.answered(name, answer, now)
         self._priorities = self.names.priorities()
         for address in self._priorities:
@@ -72,19 +78,21 @@ class Directory:
         self._may_forget = True
 
     def reset(self) -> None:
-        """Replace all links, because their streams were lost without notification."""
+        """Replace every connection with a new, closed one, and restart the DNS lookups. This is
+        called when the connections were lost without notification.
+        """
         for link in self._links.values():
             link.state, link.in_flight = LinkState.IDLE, {}
         self._links = {address: Link(address) for address in self._links}
         self.names.reset()
 
     def end_dead_streams(self, now: float) -> None:
-        """Close streams that have pending requests and have been silent for too long."""
+        """Close connections that have pending requests but have received nothing for too long."""
         for link in self._links.values():
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove the idle endpoints that are no longer needed, and return their links.
+        """Remove the endpoints that are idle and no longer needed. Return their connections.
 
         An endpoint is needed while it is configured, is a member or is listed in DNS. The caller
         must remove these links from its routes.
@@ -102,7 +110,9 @@ class Directory:
 
     @staticmethod
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
-        """Return a reason to close the stream if a different member responded at this address.
+        """Check that the handshake `hello` came from the member that owns the address of the
+        connection `link`. Return the reason to close the connection if another member sent it,
+        otherwise None.
 
         This happens with outdated DNS records or after a member has moved. Keeping the stream would
         hide the member that the address belongs to.
@@ -125,13 +135,15 @@ class Directory:
         return not holders or address in holders
 
     def replicas(self, group: int) -> list[Link]:
-        """Return the links to the nodes that hold `group`, or all links if that is unknown."""
+        """Return the connections to the nodes that have a replica of `group`. If those nodes are
+        unknown, return the connections to all nodes.
+        """
         holders = self.holders_of(group)
         return [self.link(address) for address in holders] or list(self._links.values())
 
     def nearest(self, links: list[Link]) -> list[Link]:
-        """Return the most preferred of `links` according to their DNS SRV records: those with the
-        lowest priority number. Links without an SRV priority are always included.
+        """Return the connections in `links` that have the best (lowest) DNS SRV priority.
+        Connections without an SRV priority are always included.
         """
         priorities = self._priorities
         if not priorities:
@@ -143,7 +155,7 @@ class Directory:
         return tuple(self._links)
 
     def link(self, address: str) -> Link:
-        """Return the link to `address`, creating it if necessary."""
+        """Return the connection object for the node at `address`, creating it if necessary."""
         link = self._links.get(address)
         if link is None:
             link = self._links[address] = Link(address)
@@ -151,7 +163,7 @@ class Directory:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether a stream to any node is open."""
+        """Whether the client has an open connection to any node."""
         return any(link.state is LinkState.READY for link in self._links.values())
 
     def all_foreign(self) -> bool:
@@ -181,9 +193,9 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Rank the node at index `position` of `links` as the next node to try; lower is
-            better. Recently unresponsive nodes rank last, because trying one may cost a timeout.
-            Among equals, nodes with a replica come first.
+            """Return the sort key of the connection `links[position]`; the lowest is tried first.
+            Recently unresponsive nodes sort last, because trying one may cost a timeout. Among the
+            rest, and among the unresponsive ones, nodes with a replica come first.
             """
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
@@ -203,8 +215,9 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Choose another node for the requests queued in `route`, after the node at `link` rejected
-        one with `error`. Use the leader that the error names if possible, or else try other nodes.
+        """Choose another node for the requests in the queue `route`. This is called when a request
+        on the connection `link` was rejected with `error`. Prefer the leader named in `error`;
+        otherwise try other nodes.
         """
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
@@ -227,9 +240,9 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Make `address`, which a node reported as the leader, the destination of the requests
-        queued in `route`. Return False and change nothing if that address is empty or unusable, or
-        if any replica may serve the requests.
+        """Send the requests in the queue `route` to `address`, the reported leader, from now on.
+        Return True on success. Change nothing and return False if `address` is empty or unusable,
+        or if the requests do not need the leader.
         """
         if not address or route.any_replica:
             return False
@@ -241,7 +254,10 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Direct a group's stale reads to the next usable replica after `link`."""
+        """Send the reads in the queue `route` to the next usable replica, in round-robin order.
+        `link` is the connection that was used last. These reads allow stale data, so any replica
+        may serve them.
+        """
         links = list(self._links.values())
         after = links.index(link) + 1
         for other in links[after:] + links[: after - 1]:

@@ -109,11 +109,13 @@ class Dispatcher:
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """Return each open client session with its route, so that the client can close them."""
+        """Return a `(route, session)` pair for each open client session, so that the client can
+        close it. `route` is the request queue of the session's Raft group.
+        """
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the links (per-node connection states) for which a stream should be opened now.
+        """Return the connections that the caller should open now.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -170,7 +172,9 @@ class Dispatcher:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
+        """Check the handshake that a node sent on a new connection. Return None to accept the
+        connection, or the reason why it must be closed.
+        """
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
         if self.cluster_id and hello.cluster_id != self.cluster_id:
@@ -204,7 +208,7 @@ class Dispatcher:
         return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """Handle a stream that ended or failed to open."""
+        """Handle a connection to a node that ended or failed to open."""
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
         lost = link.become_idle(reason, now, self._jitter())
@@ -230,7 +234,9 @@ class Dispatcher:
             self.pending.fail_all(Unauthenticated(reason), reason)
 
     def received(self, link: Link, frame: ServerFrame, now: float) -> None:
-        """Handle a frame. Raises `ProtocolViolation` if a response does not match its request."""
+        """Handle a batch of responses that a node sent on the connection `link`. Raises
+        `ProtocolViolation` if a response does not match its request.
+        """
         link.suspect, link.received_at = False, now
         if frame.HasField("hello"):
             self.directory.learn(frame.hello)
@@ -274,7 +280,9 @@ class Dispatcher:
                     self._session_opened(route)
 
     def tick(self, now: float) -> None:
-        """Requeue due retries, fail calls past their deadline, and stop using silent nodes."""
+        """Run the periodic checks. Queue the retries that are due, fail the calls that are past
+        their deadline, and stop using nodes that do not respond.
+        """
         for call in self._retries.due(now):
             call.route.requeue([call])
         if now < self._next_sweep:
@@ -310,15 +318,15 @@ class Dispatcher:
             self._drop_target(link, now)
 
     def stalled(self, since: float, now: float) -> None:
-        """Extend the deadlines of all pending calls by the time that they lost while the event loop
-        was blocked or overloaded, from `since` to `now`.
+        """Extend the deadlines of all pending calls, because the event loop was blocked or
+        overloaded from `since` to `now`.
         """
         self.pending.extend(since, now)
 
     # --- Sending ---
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """Yield the frames to write now, combining all requests for one node."""
+        """Yield the serialized messages to send now. Requests for the same node are combined."""
         packer = Packer()
         for route in filter(Route.has_work, self._routes.values()):
             for link in self._links_for(route, now):
@@ -332,8 +340,9 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Choose where to send the requests queued in `route`. Yield one connection for each frame
-        that the caller should send, until the queue is empty or no connection is usable.
+        """Yield the connections on which to send the requests in the queue `route`. The caller
+        sends one batch of requests on each. Stop when the queue is empty or no connection is
+        usable.
         """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
@@ -343,7 +352,8 @@ class Dispatcher:
             yield target
 
     def _ready_target(self, route: Route, now: float) -> Link | None:
-        """Return the connection to send the requests of `route` on, or None if none is usable yet.
+        """Return the connection on which to send the requests in the queue `route`, or None if none
+        is usable yet.
 
         Choose a node and start connecting to it if necessary.
         """
@@ -387,7 +397,10 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue a request for a session ahead of the waiting commands, unless one is pending."""
+        """Queue a request to open a client session, which lets the cluster detect retried writes.
+        It goes ahead of the other writes in the queue `route`. Do nothing if such a request is
+        already pending.
+        """
         if route.opening is not None:
             return
         route.opening = session_opening(waiting)
@@ -478,7 +491,8 @@ class Dispatcher:
         return all(carrier.suspect for carrier in call.carriers)
 
     def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:
-        """Search for another node if the current one does not connect or has stopped responding.
+        """Check the node that receives the requests in the queue `route`. Search for another node
+        if connecting to it takes too long, or if it has stopped responding.
 
         A stopped process is indistinguishable from a slow one, and resending is harmless.
         """

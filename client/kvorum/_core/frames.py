@@ -22,8 +22,8 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Remove a batch of requests from the queues of `route`, and return them as one serialized
-    frame to send on the connection `link`. Return None if no request can be sent now.
+    """Remove a batch of requests from the queue `route`, and serialize them as one message for the
+    connection `link`. Return that message, or None if no request can be sent now.
 
     `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
     or return False, in which case commands wait and queries overtake them.
@@ -59,9 +59,11 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Append `frame` to the bytes buffered for the connection `link`, and return `b""`. If that
-        would exceed the frame size limit, buffer only `frame` instead, and return the previously
-        buffered bytes, which the caller must send.
+        """Buffer the serialized message `frame` for the connection `link`. Return the bytes to send
+        now.
+
+        Normally, `frame` is appended to the buffer and the result is `b""`. If the buffer would
+        exceed the frame size limit, its contents are returned and `frame` starts a new buffer.
         """
         waiting = self._frames.get(link)
         if waiting is None:

@@ -43,7 +43,9 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """The connection state of one node. Only a READY link has calls in flight."""
+    """The state of the client's connection to one node. Calls can be in flight only in the READY
+    state.
+    """
 
     __slots__ = (
         "address",
@@ -88,11 +90,13 @@ class Link:
         return f"<Link {self.address} {self.state.name}>"
 
     def dialable(self, now: float) -> bool:
-        """Return whether a stream may be opened now."""
+        """Return whether this connection is closed and its reconnect delay has passed."""
         return self.state is LinkState.IDLE and self.retry_at <= now
 
     def mark_suspect(self, now: float) -> None:
-        """Mark the link as suspect, because its responses are overdue."""
+        """Record that the node may have failed, because its responses are overdue. The client then
+        prefers other nodes for a while.
+        """
         assert self.state is LinkState.READY, f"{self!r} is not ready"
         self.suspect = True
         self.avoided_until = now + AVOID_SUSPECT_SECONDS
@@ -136,8 +140,10 @@ class Link:
         self.reason = reason
 
     def become_idle(self, reason: str, now: float, jitter: float) -> list[Request]:
-        """Mark this link as disconnected after its stream ended or failed to open, and set the
-        earliest time to reconnect. Return the calls that still awaited a response, oldest first.
+        """Mark this connection as closed, and set the earliest time to reconnect. Return the calls
+        that still awaited a response, oldest first.
+
+        This is called when the connection ends or fails to open.
         """
         assert self.state in (LinkState.OPENING, LinkState.READY), f"{self!r} had no stream"
         self.state = LinkState.IDLE

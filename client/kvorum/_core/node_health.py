@@ -28,7 +28,8 @@ class NodeHealth:
         self._restored_at = 0.0
 
     def eject(self, now: float) -> None:
-        """Exclude the node from load balancing after a failure, unless it is still in its backoff.
+        """Exclude the node from load balancing for a backoff period, because it has failed. Do
+        nothing if the previous backoff period has not ended.
 
         >>> health = NodeHealth()
         >>> health.eject(100.0)

@@ -37,7 +37,7 @@ class _NameState:
 
 
 class Resolution:
-    """The DNS state of all names of a client."""
+    """The cached records and the lookup schedule for the DNS names among a client's endpoints."""
 
     def __init__(self, names: Iterable[DnsName], jitter: Callable[[], float]) -> None:
         self._names = {name: _NameState() for name in names}
@@ -80,12 +80,14 @@ class Resolution:
             known.due_at = now + min(pause, RETRY_SECONDS_MAX)
 
     def refresh_soon(self, now: float) -> None:
-        """Schedule an early refresh after an endpoint has failed."""
+        """Schedule all DNS lookups earlier than usual, because an endpoint has failed."""
         for known in self._names.values():
             known.due_at = min(known.due_at, max(now, known.started_at + REFRESH_SECONDS_MIN))
 
     def priorities(self) -> dict[str, int]:
-        """Return the priority of every resolved address, in the order in which to try them."""
+        """Return the DNS priority of each resolved address. The addresses are in the order in which
+        the client should try them.
+        """
         found: dict[str, int] = {}
         for known in self._names.values():
             for record in known.records:

@@ -28,7 +28,9 @@ ALL_WAITING = 1 << 30
 
 
 class Route:
-    """The queued requests for one group and the node to send them to. Times are in seconds."""
+    """The client's queue of requests for one Raft group, and the node to send them to. Times are in
+    seconds.
+    """
 
     __slots__ = (
         "any_replica",
@@ -100,7 +102,7 @@ class Route:
         return self.urgent if call.urgent else self.commands
 
     def set_target(self, link: Link, now: float, *, trusted: bool) -> None:
-        """Send this group's requests to `link` from now on."""
+        """Send this group's requests on the connection `link` from now on."""
         self.target = link
         self.trusted = trusted or self.any_replica
         self.targeted_at = now
@@ -128,9 +130,9 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that the node at `link` has served a request for this group, and send further
-        requests to it. The destination does not change if requests are load balanced, or if another
-        node is already trusted to serve them.
+        """Record that the node on the connection `link` has served a request for this group.
+        Further requests go to that node, unless they are load balanced or another node is already
+        known to serve them.
         """
         if self.is_spread:
             link.health.restore(now)
@@ -147,12 +149,15 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Record the group's replicated clock, in milliseconds, if `link` is the current leader."""
+        """Store `log_time`, the leader's clock in milliseconds, as reported on the connection
+        `link`. Ignore it unless this group's requests currently go to that connection.
+        """
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """Estimate the group's replicated clock; None if the leader has not reported it recently.
+        """Estimate the leader's clock at the local time `now`, in milliseconds. Return None if the
+        leader has not reported its clock recently.
 
         A previous leader's time is unusable, because a new leader continues from the last entry.
         """
@@ -167,7 +172,9 @@ class Route:
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Return whether the current node has not responded for `wait_timeout` seconds."""
+        """Return whether the node that receives this group's requests has not responded for
+        `wait_timeout` seconds.
+        """
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 
 

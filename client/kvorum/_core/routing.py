@@ -37,7 +37,7 @@ def share_a_tag(start: bytes, range_end: bytes) -> bool:
 
 
 def keys_of(txn: wire.Txn) -> set[bytes]:
-    """Return all keys in `txn`, with the first key for each range."""
+    """Return all keys that the request `txn` names. For a key range, include only its start key."""
     keys = {compare.key for compare in txn.compares}
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("operation")

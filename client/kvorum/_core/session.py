@@ -10,7 +10,9 @@ whose delayed copies can then no longer be applied.
 
 
 class ClientSession:
-    """One open session of one group."""
+    """A client's session with one Raft group. It numbers the client's writes, so that the group can
+    detect a retried write and apply it only once.
+    """
 
     __slots__ = (
         "_idle",

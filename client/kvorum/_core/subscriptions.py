@@ -60,8 +60,8 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Remove and return the next event that is ready for the application, or return None if
-        there is none. Events become ready when `WatchRegistry.take` moves them to `self.taken`.
+        """Remove and return the next watch event for the application, or None if none is ready. An
+        event is ready once `WatchRegistry.take` has moved it to `self.taken`.
 
         This also marks the previously returned event as processed. One thread may call this
         concurrently with the loop. A signal handler cannot make it lose an event, because Python
@@ -201,7 +201,9 @@ class NodeFeeds:
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
-        """Remove the watch subscription `feed` from this node, keeping its position."""
+        """Cancel the watch subscription `feed` on this node. The subscription keeps its last
+        revision, so that it can resume from there.
+        """
         assert feed.carrier is self, "the feed is elsewhere"
         self.apply_progress(feed)
         feed.carrier = None
@@ -210,8 +212,9 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Update the revision from which the watch subscription `feed` would resume, using the
-        node's latest progress notification (a report that all events up to a revision were sent).
+        """Advance the revision from which the watch subscription `feed` would resume. Use the
+        node's latest progress notification, which reports that all events up to a revision were
+        sent.
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost
@@ -223,7 +226,8 @@ class NodeFeeds:
             feed.advance(notification.revision)
 
     def record_progress(self, notification: WatchProgress) -> None:
-        """Record a node's progress notification for a group, and wake its waiters.
+        """Record up to which revision this node has sent the watch events of a group. Wake the
+        tasks that wait for such a notification.
 
         The revision can decrease after a new watch has started at an old revision.
         """
@@ -247,7 +251,10 @@ class NodeFeeds:
                 promise.set_result(None)
 
     def next_frame(self) -> bytes | None:
-        """Return one frame of the pending messages, or None if there are none."""
+        """Return the next serialized message to send to this node, or None if there is nothing to
+        send. It combines queued requests to create watches, to cancel watches and to report
+        progress.
+        """
         if not (self.created or self.cancelled or self.progress_requests):
             return None
         frame = WatchFrame(cancelled=self.cancelled, progress=sorted(self.progress_requests))

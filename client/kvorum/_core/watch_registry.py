@@ -124,8 +124,8 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Make up to `count` events in the watch buffer `reader` available to `Reader.read`, and
-        return True. Return False if no events are buffered.
+        """Make up to `count` buffered watch events available to `reader.read()`. Return whether any
+        events were buffered.
         """
         if not reader.events:
             return False
@@ -142,8 +142,9 @@ class WatchRegistry:
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """Cancel the watch subscription `feed` on its current node, which lags behind the leader,
-        and queue it for another node. The lagging node is avoided for a while.
+        """Move the watch subscription `feed` away from a node that lags behind the leader. The
+        subscription is cancelled there and queued for another node. The lagging node is avoided for
+        a while.
         """
         stream = feed.carrier
         if stream is not None:
@@ -165,8 +166,8 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return a mapping from each group to the revision at which a new watch must start in order
-        to miss no unprocessed event. `reader` is the event buffer of the watch to resume.
+        """Return the revisions from which to resume a watch, by group. A new watch that starts
+        there misses no unprocessed event. `reader` is the event buffer of the watch to resume.
 
         The last event delivered counts as processed only when the next one is requested.
         """
@@ -178,8 +179,8 @@ class WatchRegistry:
         return places
 
     def received_at(self, reader: Reader) -> float:
-        """Return when the watch with the event buffer `reader` last received a message. If several
-        nodes serve the watch, return the time for the node that has been silent the longest.
+        """Return the time at which a watch last received a message. `reader` is the watch's event
+        buffer. If several nodes serve the watch, use the node that has been silent the longest.
         """
         self._apply_progress(reader)
         return min(feed.received_at for feed in reader.feeds)
@@ -192,7 +193,7 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the links (per-node connection states) for which a stream should be opened now.
+        """Return the connections that the caller should open now.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -212,7 +213,7 @@ class WatchRegistry:
         return min(wakes, default=None)
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """Yield the frames to write now, combining the messages for each node."""
+        """Yield the serialized watch messages to send now, combining the requests for each node."""
         self._place(now)
         for stream in self._streams.values():
             link = stream.link
@@ -225,7 +226,9 @@ class WatchRegistry:
     # --- Events ---
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
+        """Check the handshake that a node sent on a new watch connection. Return None to accept the
+        connection, or the reason why it must be closed.
+        """
         ours = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
@@ -257,7 +260,9 @@ class WatchRegistry:
             self.abandon(Unauthenticated(reason))
 
     def received(self, link: Link, frame: WatchedFrame, now: float) -> None:
-        """Handle a frame. Raises `ProtocolViolation` if it is invalid."""
+        """Handle a message that a node sent on the watch connection `link`. Raises
+        `ProtocolViolation` if the message is invalid.
+        """
         stream = self._streams[link.address]
         stream.received_at = now
         if frame.HasField("hello"):  # a watch-only client learns of new nodes only here
@@ -279,7 +284,9 @@ class WatchRegistry:
             stream.record_progress(notification)
 
     def tick(self, now: float) -> None:
-        """Probe idle streams, and close those that are unresponsive or unused."""
+        """Check the watch connections that have been idle. Request a progress notification to test
+        each one, and close those that are unresponsive or have no watches.
+        """
         for stream in self._streams.values():
             link = stream.link
             if link.state is not LinkState.READY or link.unwanted or now < _due_at(stream):
@@ -311,9 +318,9 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """Handle the message `ended`, in which a node cancels the watch subscription `feed`.
-        Subscribe again if the error is temporary or requires a new login; otherwise end the watch
-        with the error.
+        """Handle a node's cancellation of the watch subscription `feed`. If the error in `ended` is
+        temporary or requires a new login, subscribe again. Otherwise, end the watch with that
+        error.
         """
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
@@ -345,7 +352,7 @@ class WatchRegistry:
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """Queue all watch subscriptions on `stream` for assignment to other nodes."""
+        """Queue all watch subscriptions of one node, `stream`, to be moved to other nodes."""
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
@@ -368,7 +375,9 @@ class WatchRegistry:
                     stream.put(feed)
 
     def _choose(self, group: int, now: float) -> NodeFeeds | None:
-        """Return the best node for the next watch of `group`, or None if all are backing off."""
+        """Return the best node to serve a new watch on `group`. Return None if no node is usable
+        now, for example because all have recently failed.
+        """
         self._sync_endpoints(self._dispatcher.addresses())
 
         def is_usable(stream: NodeFeeds) -> bool:
@@ -394,7 +403,9 @@ class WatchRegistry:
         return min(filter(is_usable, self._streams.values()), key=cost, default=None)
 
     def _sync_endpoints(self, addresses: Sequence[str]) -> None:
-        """Add new endpoints, and remove former ones that have no stream."""
+        """Update the list of nodes that can serve watches to match `addresses`. A node that is not
+        in `addresses` is removed only if its connection is closed.
+        """
         for address in addresses:
             if address not in self._streams:
                 self._streams[address] = NodeFeeds(Link(address), self._jitter())
@@ -405,7 +416,9 @@ class WatchRegistry:
 
 
 def _should_avoid(link: Link, now: float) -> bool:
-    """Return whether to prefer other nodes, because this one is slow to open or just failed."""
+    """Return whether to prefer other nodes, because the connection `link` is taking long to open or
+    has recently failed.
+    """
     if link.state is LinkState.OPENING:
         return now - link.changed_at > OPENING_SECONDS
     is_down = link.state is LinkState.IDLE and link.failures > 0
@@ -413,7 +426,7 @@ def _should_avoid(link: Link, now: float) -> bool:
 
 
 def _due_at(stream: NodeFeeds) -> float:
-    """Return when an idle stream must be probed or closed."""
+    """Return the time at which an idle watch connection must be tested or closed."""
     if not stream.feeds:
         return stream.received_at + IDLE_STREAM_SECONDS
     return max(stream.received_at, stream.probed_at) + QUIET_SECONDS
