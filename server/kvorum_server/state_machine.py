@@ -109,8 +109,8 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the commands in `submissions` that must wait, because they use a
-        key that an earlier, blocked request should get first.
+        """Return the positions in `submissions` of the commands that must wait. A command must wait
+        if an earlier, blocked request has priority for one of its keys.
 
         The result depends on the leader's memory, so ``apply`` must never use it.
         """

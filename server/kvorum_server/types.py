@@ -466,9 +466,9 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotResponse:
-    """A follower's response to a SnapshotChunk. It requests the chunk ``next_number`` of the
-    snapshot transfer with the id ``transfer`` or, if ``refused`` is set, rejects the whole
-    transfer.
+    """A follower's response to a SnapshotChunk. ``transfer`` is the id of the snapshot transfer,
+    and ``next_number`` is the chunk to send next. If ``refused`` is set, the follower rejects the
+    whole transfer.
     """
 
     term: int

@@ -153,7 +153,9 @@ class ReadQueue:
     # --- Waiting for the read index ---
 
     def add(self, connection: int, request: int, query: Query, moment: float = 0.0) -> None:
-        """Queue a linearizable query for the next read round."""
+        """Queue a linearizable query. It waits for the next confirmation of leadership
+        (ReadIndex).
+        """
         self._new.append((connection, request, query, moment))
         self.waiting += 1
 
@@ -166,12 +168,14 @@ class ReadQueue:
 
     @property
     def has_new(self) -> bool:
-        """Whether any queued query still needs a read-index round to be started."""
+        """Whether any linearizable query is queued for which no confirmation of leadership (Raft's
+        ReadIndex) has been started.
+        """
         return bool(self._new)
 
     def seal(self) -> int:
-        """Combine the newly queued linearizable queries into one batch, and return the batch's id
-        (token) for the read-index request.
+        """Combine the newly queued linearizable queries into one batch, and return the batch's id.
+        The batch then needs a single confirmation of leadership (Raft's ReadIndex).
         """
         self._last_token += 1
         self._sealed[self._last_token] = self._new
@@ -195,7 +199,8 @@ class ReadQueue:
     # --- Running queries ---
 
     def serve(self, outbox: Outbox) -> None:
-        """Run the queries that are ready, within the work budget of `outbox`.
+        """Run the queries that are ready. Stop early when ``outbox.budget``, which limits the work
+        done in one call, is used up.
 
         ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
         Remaining queries continue in the next call, which follows immediately. A long scan advances
@@ -226,8 +231,8 @@ class ReadQueue:
         return self._points.is_ready or self._ranges.is_ready
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Add `queries`, which no longer wait for the log, to the queues of reads to run. Run a
-        single-key read immediately instead if no other is queued and the work budget allows it.
+        """Queue `queries` for execution. The log is already applied far enough to answer them. A
+        single-key read runs immediately if no other is queued and ``responses.budget`` allows it.
         """
         budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -241,7 +246,7 @@ class ReadQueue:
                 points.put(connection, request, read)
 
     def _run_point_reads(self, responses: "ReadResponses") -> None:
-        """Run queued single-key reads, within the budget."""
+        """Run queued single-key reads until ``responses.budget`` allows no more reads or bytes."""
         budget = responses.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
             connection, request, read = self._points.take()
@@ -265,7 +270,9 @@ class ReadQueue:
             self._ranges.put(connection, request, read)
 
     def _advance_ranges(self, responses: "ReadResponses") -> None:
-        """Advance each queued range query by up to ``scan_slice_rows`` rows, within the budget."""
+        """Read up to ``scan_slice_rows`` more rows for each queued range query. Stop early when
+        ``responses.budget`` allows no more rows or bytes.
+        """
         replica = self._replica
         budget = responses.budget
         unfinished: list[tuple[int, int, PendingRead]] = []
@@ -332,7 +339,8 @@ class ReadQueue:
         read: PendingRead,
         result: Result,
     ) -> bool:
-        """Hold back a query that hit a lock, and return whether it was held back.
+        """Postpone the query `read` if `result` shows that a transaction has locked its keys.
+        Return True if the query will be retried later, or False if `result` is final.
 
         A linearizable read is retried as its client would retry it, ignoring locks acquired after
         its first attempt. A transaction's optimistic read waits for those too, because it needs the
@@ -410,7 +418,9 @@ class ReadQueue:
 
 
 class ReadResponses:
-    """Collects query results by connection, and charges their size to the work budget."""
+    """Collects query results by client connection. The size of each result is subtracted from
+    ``budget``, which limits how much work the node does without a pause.
+    """
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")
 
@@ -423,7 +433,9 @@ class ReadResponses:
         self._group = group
 
     def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
-        """Add the result of a request."""
+        """Store `result`, the result of the query `read`, for sending to the client
+        `connection`.
+        """
         encoded = result.SerializeToString()
         if connection > 0:
             self._served.count_query(

@@ -139,7 +139,9 @@ class Replica(ReplicaBase):
     # --- Messages ---
 
     def step(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> None:
-        """Handle a message from `peer`. Drop it if its source replica is on another node."""
+        """Handle a message from the node `peer`. Drop the message if the group's membership places
+        the sending replica on a different node.
+        """
         source = envelope.source_replica
         identity = self.consensus.configuration.identity_of(source)
         if identity is not None and identity != peer:
@@ -272,7 +274,9 @@ class Replica(ReplicaBase):
                 self.send(target, message, outbox)
 
     def apply(self, outbox: Outbox) -> None:
-        """Apply committed entries within the work budget, and reply to their clients."""
+        """Apply committed log entries to the state machine, and reply to their clients. Stop early
+        when the number of commands that ``outbox.budget`` allows is used up.
+        """
         self._turns_waited = 0
         budget = outbox.budget
         while self._committed and budget.commands > 0 and not self.state_check.pauses_applying:

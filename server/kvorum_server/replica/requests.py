@@ -155,7 +155,9 @@ class Requests:
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
-        """Reject or queue a client's queries. Linearizable ones wait for a read-index round."""
+        """Authorize a client's queries, and queue or reject each one. A linearizable query then
+        waits until the leader has confirmed its leadership (Raft's ReadIndex).
+        """
         replica = self._replica
         connection = queried.connection
         for request, query in zip(queried.ids, queried.queries, strict=True):
@@ -220,8 +222,8 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Add the commands that finish transactions, which were held back to share a log entry with
-        other commands, to the next log entry.
+        """Add the postponed commands to the next log entry. These commands finish transactions.
+        They were postponed so that they could share a log entry with other commands.
 
         Their locks are then released before later commands run.
         """
@@ -235,8 +237,9 @@ class Requests:
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Schedule the internal and transaction-finishing commands that were held back for the next
-        proposal. They wait up to one tick, in order to share a log entry with other commands.
+        """Schedule all postponed commands for appending to the log. The node's follow-up commands
+        and the commands that finish transactions are postponed by up to one tick. This lets them
+        share a log entry with other commands.
         """
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
@@ -284,7 +287,9 @@ class Requests:
 
     @property
     def has_new(self) -> bool:
-        """Whether there are commands to propose or queries that need a read-index round."""
+        """Whether ``propose`` has work: commands to append to the log, or linearizable queries that
+        need a confirmation of leadership.
+        """
         return bool(
             self._own_new
             or self._follow_ups_are_due
@@ -296,7 +301,8 @@ class Requests:
     # --- Proposing ---
 
     def propose(self, level: int, outbox: Outbox) -> None:
-        """Append the admitted commands to the log, and start a read-index round for new queries.
+        """Append the accepted client commands to the log. If there are new linearizable queries,
+        also start a confirmation of leadership for them (Raft's ReadIndex).
 
         The node's own maintenance commands go last, so that a lease survives if it is renewed just
         as it is due to expire. Follow-up commands (see ``queue_follow_up``) go before ordinary
@@ -331,7 +337,9 @@ class Requests:
         return None
 
     def _propose_follow_ups(self, level: int) -> None:
-        """Append as many queued follow-up commands as the log accepts. The rest stay queued."""
+        """Append the commands queued by ``queue_follow_up`` to the log. If the log is full, the
+        remaining commands stay queued.
+        """
         self._log_was_full = False
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
@@ -451,7 +459,8 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap a command that this node generated as an ``Admitted``, so that it can be batched.
+    """Wrap a command that this node generated in the same form as an accepted client command
+    (``Admitted``), so that both can be batched together.
 
     Its request id is its kind: the field number of the command in ``Submission``.
     """

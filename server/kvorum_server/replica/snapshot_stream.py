@@ -73,7 +73,9 @@ class SnapshotSender:
 
     @property
     def can_produce(self) -> bool:
-        """Whether the window allows a new chunk, or a chunk must be resent."""
+        """Whether a snapshot chunk can be sent now. That is the case if a chunk must be resent, or
+        if rows remain and fewer than ``snapshot_window`` chunks are unacknowledged.
+        """
         if self._resend_from is not None:
             return True
         return self._rows is not None and len(self._unacknowledged) < self._config.snapshot_window

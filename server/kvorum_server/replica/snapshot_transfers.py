@@ -49,7 +49,7 @@ class CatchUp:
 
     def move_to(self, matched: int) -> None:
         """Record that the follower has acknowledged all log entries up to the index `matched`. If
-        that is progress, schedule the next request and reset the timeout.
+        the index has increased, schedule sending the next entries and reset the timeout.
         """
         if matched > self.matched:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
@@ -205,7 +205,7 @@ class SnapshotTransfers:
             self._tail = None
 
     def _refill_budget(self) -> None:
-        """Refill the send budget for one tick.
+        """Set the number of snapshot bytes that this replica may send during the next tick.
 
         Without a limit, chunks for new replicas would compete with client requests. The groups that
         send snapshots share the node's ``snapshot_bytes_per_second``. Unused budget does not
@@ -352,7 +352,9 @@ class SnapshotTransfers:
             self.receiver = None
 
     def take_abandoned(self) -> list[int]:
-        """Return and clear the unused spaces (key prefixes) whose rows should be deleted."""
+        """Return the numbers of the storage key prefixes that snapshot transfers no longer use, and
+        clear that list. The caller should delete the rows under these prefixes.
+        """
         spaces, self._abandoned_spaces = self._abandoned_spaces, []
         return spaces
 

@@ -178,7 +178,9 @@ class StateCheck:
 
     @property
     def pauses_applying(self) -> bool:
-        """Whether applying must pause until ``start_hashing`` has taken an engine snapshot."""
+        """Whether the replica must stop applying log entries for a consistency check. The pause
+        lasts until ``start_hashing`` has taken a snapshot of the data to hash.
+        """
         return self._due_index is not None
 
     def start_hashing(self, engine: Engine, space: int) -> None:
@@ -205,7 +207,9 @@ class StateCheck:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether a check is proposed or running, or this replica's hash may have to be resent."""
+        """Whether the consistency check needs timer ticks. It does while a check is proposed or
+        running, and while this replica's hash may have to be sent to the leader again.
+        """
         is_reporting = self._own is not None and self._own_ticks < RESENDS * RESEND_TICKS
         return is_reporting or self._hasher is not None or self._proposed_ticks > 0
 
@@ -228,7 +232,8 @@ class StateCheck:
             replica.send(leader, own, outbox)
 
     def is_damaged(self, source: ReplicaId, message: StateDamage) -> bool:
-        """Return whether `message` proves that this replica's state differs from the majority's.
+        """Return whether this replica's data is corrupt, according to `message`. The message
+        carries the hash that the majority of the replicas computed.
 
         The message is checked against the replica's own hash at that index, so a late or duplicate
         message is harmless.

@@ -59,8 +59,8 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Collects request counts for metrics: the completed requests by group, operation and arrival
-    time.
+    """Counts completed requests for metrics. There is one count for each combination of group,
+    operation and arrival time.
     """
 
     __slots__ = ("_of",)

@@ -79,7 +79,8 @@ class Cursor:
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield the (key, value) rows of `cursor` in key order, from the key `start` to the cursor's
-    upper bound. `present` returns the known ranges of deleted keys to skip, or None.
+    upper bound. `present` is a callback that returns the ranges of deleted keys, or None if they
+    are not available. The scan jumps over these ranges.
 
     The generator keeps no iterator in a local variable, so that the engine can release them.
     """

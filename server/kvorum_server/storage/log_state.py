@@ -60,7 +60,9 @@ class ReplicaState:
     state_lost: bool = False
 
     def encode(self) -> bytes:
-        """Return the body of the REPLICA_STATE record in a segment's first write."""
+        """Encode this replica's metadata as the body of a REPLICA_STATE record. These records are
+        written at the start of each write-ahead log segment.
+        """
         hard = self.hard_state
         start = self.start_index, self.start_term, self.start_stamp
         ends = self.checkpoint_index, self.last_index
@@ -106,7 +108,9 @@ class LogState:
     retired: dict[GroupId, ReplicaId] = field(default_factory=dict)
 
     def contradiction(self, record: Record) -> str | None:
-        """Return why `record` cannot be the next record, or None if it can."""
+        """Check that `record` is consistent with the earlier records of the write-ahead log. Return
+        None if it is, or a description of the conflict.
+        """
         match record:
             case (
                 EntriesAppended()

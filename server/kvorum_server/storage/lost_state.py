@@ -28,7 +28,9 @@ def without_states(recovered: Recovered) -> Recovered:
 
 
 def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | None:
-    """Return a group whose rows can be rebuilt neither from the log nor from a peer, or None."""
+    """Return a group whose data could not be rebuilt if this node lost it, or None. Such a group
+    has a truncated log and no other voter to copy the data from.
+    """
     for group, replica in sorted(replicas.items()):
         if not has_whole_log(replica) and not _other_voters(replica):
             return group

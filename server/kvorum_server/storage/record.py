@@ -153,7 +153,9 @@ class SnapshotInstalled:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointTaken:
-    """The engine was flushed: each group's state on disk has reached at least the given index."""
+    """Records a flush of the storage engine. ``applied`` holds (group, log index) pairs. Each
+    group's data on disk includes at least the log entries up to that index.
+    """
 
     applied: tuple[tuple[GroupId, int], ...]
 
@@ -198,7 +200,8 @@ class EntrySkipped:
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecovered:
-    """This node left a cluster that lost its majority, and is the first node of a new one.
+    """Records a disaster recovery. This node's cluster lost its majority, and the node became the
+    first member of a new cluster.
 
     ``bootstrap`` is the new bootstrap record. It has a new cluster id, so that remaining nodes of
     the old cluster are never mistaken for members.

@@ -107,7 +107,9 @@ class FoundLog:
             held.file.close()
 
     def recovered_replicas(self) -> dict[GroupId, RecoveredReplica]:
-        """Return the replicas with their entries. Raise WalDamage if entries are missing."""
+        """Return the metadata and log entries of each replica in the write-ahead log, by group.
+        Raise WalDamage if entries are missing.
+        """
         return {group: self._recovered_replica(group) for group in self.state.replicas}
 
     def _recovered_replica(self, group: GroupId) -> RecoveredReplica:
@@ -211,8 +213,8 @@ class LogReader:
             self.claim = max(self.claim, claim)
 
     def _enter(self, number: int, first: IntactWrite | None) -> tuple[str, int, str] | None:
-        """Check that the write-ahead log segment `number` continues exactly where the segments read
-        so far end. `first` is the segment's first write, or None if that is unreadable.
+        """Check that the write-ahead log segment `number` starts exactly where the previous one
+        ends. `first` is the first write in the segment, or None if that write is unreadable.
 
         Return None if it does, or the (file, offset, reason) at which the intact part ends.
         """
@@ -385,8 +387,9 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Zero the remains of an interrupted write after `end`, the end of the intact log, in the
-    segment `found`. Sync the segment, and return the size of those remains in bytes.
+    """Repair the log segment `found` after a crash. `end` is the position at which the intact log
+    ends. Overwrite any partial write after it with zeros, and sync the segment. Return the size of
+    that partial write in bytes.
 
     The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
     an old intact write further on could later appear to follow a new write.

@@ -138,8 +138,8 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the storage key of a replica's MetaRow. `space` is the number of the replica's key
-        prefix, and this key sorts first under that prefix.
+        """Return the storage key of a replica's MetaRow. All keys of a replica share a prefix, and
+        `space` is the number of that prefix. The MetaRow is the first row under it.
         """
         return table_prefix(space, Table.META)
 

@@ -105,7 +105,8 @@ def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> byt
 
 
 def check_prefix(data: bytes, number: int) -> None:
-    """Raise CorruptRecord unless `data` is segment `number` at its full size.
+    """Validate the header of a log segment file. `data` is the content of the file. Raise
+    CorruptRecord if the header is invalid, or if it does not match `number` and the file's size.
 
     Raise NewerFormat if the segment's format is too new.
     """
@@ -210,8 +211,9 @@ def bodies_of(
 
 
 def claims_from(data: bytes, number: int, offset: int) -> Iterator[Position]:
-    """Search `data`, the content of the log segment `number`, for write headers from `offset` on.
-    Yield the position stored in each valid header, up to which the log was synced at that time.
+    """Yield the sync positions that are recorded in the log segment `number`. Each write has a
+    header that records how far the log was synced at that time. `data` is the segment's content,
+    and the search for valid headers starts at `offset`.
     """
     found = data.find(_CLAIM_PATTERN, offset + _CRC.size)
     while found >= 0:

@@ -201,7 +201,8 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a claim: a write that has no records and only stores how far the log is synced.
+        """Record in the log how far the log is synced. This appends a write without records, which
+        is called a claim.
 
         Without it, recovery could not distinguish corruption of the last write before an idle
         period from an interrupted write.

@@ -82,7 +82,7 @@ def status_of(error: Error) -> Status:
 
 
 def requirement_of(method: str) -> Capability | Anybody | None:
-    """Return the requirement of a method or HTTP path."""
+    """Return the access that a caller needs for `method`, an RPC method name or an HTTP path."""
     if method in TAKES:
         return TAKES[method]
     if method.startswith("/") and not method.startswith("/api/"):
@@ -137,7 +137,9 @@ class CallGuard:
         )
 
     def refuse(self, method: str, caller: RemoteCaller) -> Error | None:
-        """Return the error for a caller that may not call `method`, or None."""
+        """Check whether `caller` may call `method`. Return None if so, or the error to
+        reply with.
+        """
         required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" else ""

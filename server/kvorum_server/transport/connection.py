@@ -72,14 +72,18 @@ class Connection:
             self.drop()
 
     def check_tls(self, method: str) -> str:
-        """Return why a call is rejected, and record the rejection; empty if it is accepted."""
+        """Check whether the node's TLS policy allows this connection to call `method`. Return an
+        empty string if it does. Otherwise record the rejection and return the reason.
+        """
         flaw = self._admission.flaw(self.caller, method)
         if flaw:
             self._admission.rejected(self.caller, method, flaw)
         return flaw
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return this connection's address and credentials, with the `token` of one call."""
+        """Return the caller's address and credentials for one call on this connection. `token` is
+        the authentication token that was sent with the call, if any.
+        """
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
     def allow(self, seconds: float) -> None:
@@ -90,7 +94,9 @@ class Connection:
             self._timeout = loop.call_later(seconds, self.drop)
 
     def heard(self) -> None:
-        """Cancel the timeout, because the first request has arrived."""
+        """Cancel the timer that closes the connection if no request arrives. Call this when the
+        first request has arrived.
+        """
         if self._timeout is not None:
             self._timeout.cancel()
 

@@ -27,7 +27,7 @@ Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 
 
 class FramedCall:
-    """A frame stream with the same handler interface as a gRPC call."""
+    """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call."""
 
     def __init__(self, stream: Stream, caller: RemoteCaller, answered: Callable[[], None]) -> None:
         self.caller = caller
@@ -86,7 +86,9 @@ class FrameServer:
     def serve(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> Stream:
-        """Take over a connection. `rest` holds the bytes received after the opening line."""
+        """Start serving a connection that uses kvorum's own frame protocol. `opening` is the first
+        line that the client sent, which names the method. `rest` holds the bytes received after it.
+        """
         is_node = opening.method.startswith(PEER_SERVICE)
         is_whole = _is_whole(rest)
         if is_whole:
@@ -102,7 +104,9 @@ class FrameServer:
         return stream
 
     async def _serve(self, connection: Connection, stream: Stream, opening: Opening) -> None:
-        """Serve a stream from its first frame until the caller has received its end."""
+        """Authorize the call on `stream` and run its handler. Close the stream when the caller has
+        received the end of the response.
+        """
         call = FramedCall(
             stream, connection.calls(opening.token), partial(connection.served, opening.method)
         )

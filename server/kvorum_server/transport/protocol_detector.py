@@ -27,7 +27,9 @@ BYTES_PER_SECOND_MIN = 256 << 10
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """The parsed first line of a frame stream."""
+    """The first line that a client sends in kvorum's own frame protocol. It holds the name of the
+    method to call and an optional authentication token.
+    """
 
     method: str
     token: str = ""
@@ -53,7 +55,9 @@ class Routes(Protocol):
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Serve a frame stream whose first frame is complete or will be rejected."""
+        """Serve a connection that uses kvorum's own frame protocol. Its first frame has fully
+        arrived, unless the call is going to be rejected.
+        """
         ...
 
     def serve_http(
@@ -113,8 +117,9 @@ class ProtocolDetector(asyncio.Protocol):
             )
 
     def _can_dispatch(self, opening: Opening) -> bool:
-        """Return whether enough bytes have arrived to start or reject the call whose first line is
-        `opening`. Starting it requires its complete first frame.
+        """Return whether enough bytes have arrived to start or reject a call. `opening` is the
+        first line that the client sent, which names the method. A call can start only when its
+        first frame is complete.
         """
         first = self._first
         if not self._routes.has(opening.method) or self._connection.check_tls(opening.method):

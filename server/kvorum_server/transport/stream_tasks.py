@@ -49,8 +49,8 @@ class Wakeup:
             self._loop.call_soon(self._write, self._waiting, self._transport)
 
     def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Write the stream's queued items to `transport`. If its buffer fills or the stream ends,
-        wake the writer task by completing the future `waiting`.
+        """Write the stream's queued items to `transport`. Wake the writer task if the transport's
+        buffer fills or the stream ends. The task is waiting on the future `waiting`.
         """
         self._is_scheduled = False
         if waiting.done():

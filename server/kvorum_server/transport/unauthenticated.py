@@ -31,7 +31,8 @@ class UnauthenticatedConnection:
 
 
 class UnauthenticatedConnections:
-    """Accounts for all incoming connections. Methods return the connections to evict.
+    """Limits the number, memory and file descriptors of incoming connections. When a limit is
+    exceeded, a method returns the unauthenticated connections to evict.
 
     An evicted connection is no longer tracked, and the caller must close it.
     """
@@ -57,7 +58,9 @@ class UnauthenticatedConnections:
         """File descriptors used by all connections, authenticated or not."""
 
     def enter(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
-        """Add a new connection and return the connections to evict, which may include it."""
+        """Start tracking the new `connection`. Return the connections that must be closed to stay
+        within the limits. The new connection may be one of them.
+        """
         self._networks.setdefault(connection.network, {})[connection] = None
         self.count += 1
         self.files += connection.files
@@ -66,15 +69,17 @@ class UnauthenticatedConnections:
     def buffer(
         self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
-        """Record that `connection` buffers `size` bytes, and return the connections to evict."""
+        """Record that `connection` has `size` bytes of received data in memory. Return the
+        connections that must be closed to stay within the limits.
+        """
         if self._is_unauthenticated(connection):
             self.buffered_bytes += size - connection.buffered_bytes
             connection.buffered_bytes = size
         return self._evict()
 
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether `connection` can be marked as authenticated without exceeding the number
-        of file descriptors allowed for clients, which excludes the reserved ones.
+        """Return whether the limit on clients' file descriptors allows one more authenticated
+        connection, `connection`. That limit leaves some descriptors free for new connections.
         """
         return self._settled_files + connection.files <= self._client_files_max
 

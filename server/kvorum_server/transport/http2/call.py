@@ -230,8 +230,8 @@ class Call:
                 self.evict()
 
     def pin(self, size: int) -> None:
-        """Charge `size` more bytes (fewer if negative) to this call in the node's request
-        budget.
+        """Add `size` bytes to the memory that is counted for this call. A negative `size`
+        subtracts. The total counts against the node's memory limit for requests.
         """
         self.pinned_bytes += size
         self.account()

@@ -66,8 +66,9 @@ class Outbox:
         )
 
     def has_headroom(self) -> bool:
-        """Return whether a small response may still be queued when streaming calls have used up
-        this connection's share of the memory for replies. Up to twice that share is allowed.
+        """Return whether this connection may still queue a small response. Small responses may use
+        up to twice the connection's share of the node's memory for replies. Streaming calls that
+        use up the share therefore do not block them.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)

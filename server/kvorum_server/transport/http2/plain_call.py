@@ -60,7 +60,9 @@ class PlainQueue:
         self._waiting: dict[PlainCall, bytes] = {}
 
     def add(self, call: "PlainCall", request: bytes) -> None:
-        """Start or queue a complete request."""
+        """Pass the fully received `request` to the HTTP/1.1 server. If too many requests are
+        already running, queue it.
+        """
         self._waiting[call] = request
         self._start_next()
 

@@ -36,7 +36,9 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class Authorization:
-    """The cached result of authorizing a caller for a method: what is needed to start a call."""
+    """A cached decision that a caller may call a method. It holds the data needed to start further
+    calls without authorizing each one.
+    """
 
     open_call: OpenCall
     kind: int

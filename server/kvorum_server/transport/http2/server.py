@@ -87,7 +87,9 @@ class Http2Server:
             protocol.flush()
 
     def enforce_reply_budget(self) -> None:
-        """Abort the connections with the most unsent replies until the rest fit in the budget."""
+        """Abort connections while the node's unsent replies are far above their memory limit. The
+        connection with the most unsent bytes is aborted first.
+        """
         while self.replies.is_exceeded:
             max(self._protocols, key=lambda one: one.http2.outbox.unsent_bytes).abort()
 
