@@ -38,7 +38,7 @@ from kvorum_server.storage.engine import Engine
 
 
 class Queries:
-    """The read side of a group's state machine."""
+    """Runs read-only queries against the key-value state of one Raft group."""
 
     __slots__ = (
         "_config",

@@ -161,7 +161,9 @@ class RequestIds:
         return None
 
     def keep(self, request: RequestId, result: bytes, user: int = 0) -> None:
-        """Store `result` for retries of `request`, except a LOCKED error: that retry must run."""
+        """Store `result`, so that a retry of `request` gets the same result. A LOCKED error is not
+        stored, because the retry must run the command again.
+        """
         if Result.FromString(result).error.code == ErrorCode.LOCKED:
             return
         key = self._row_key(self._period, _name(request, user))

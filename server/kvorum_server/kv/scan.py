@@ -22,7 +22,9 @@ Rows = Iterator[tuple[bytes, bytes] | None]
 
 
 def range_rows(view: RowSource, history: History, query: Range) -> Rows:
-    """Return the versions that a range query reads."""
+    """Return an iterator over the stored keys and values in the range of `query`. They are read at
+    ``query.revision``, or from the current state if that is 0.
+    """
     if query.revision:
         return history.versions_at(view, query)
     start, end = table_range(history.space, Table.CURRENT, query.key, query.range_end)
@@ -37,7 +39,9 @@ def _without_prefix(rows: Iterator[tuple[bytes, bytes]]) -> Rows:
 
 
 class Budget:
-    """The remaining work allowed for one command or query. A txn's operations share one budget."""
+    """Limits how many more keys one command or query may process, and how many more items and bytes
+    it may return. All operations of a Txn command share one budget.
+    """
 
     __slots__ = ("_spent", "bytes_left", "items_left", "keys_left")
 
@@ -48,7 +52,9 @@ class Budget:
         self._spent = False
 
     def take(self, size: int) -> bool:
-        """Count one item of `size` bytes, and return whether it fits. The first always does."""
+        """Subtract one result item of `size` bytes from this budget and return True. Return False
+        if the item does not fit. The first item is always accepted, whatever its size.
+        """
         if self._spent and (self.items_left == 0 or size > self.bytes_left):
             return False
         self._spent = True

@@ -173,7 +173,8 @@ class SessionTable:
     # --- One entry ---
 
     def begin_entry(self, index: int, stamp: int) -> None:
-        """Start an entry by deleting expired sessions.
+        """Prepare to apply the log entry with the index `index` and the timestamp `stamp`, and
+        delete expired sessions.
 
         A session expires after ``session_idle_ms`` of log time without use. It is rejected
         immediately, and each entry deletes a bounded number of them. All replicas must agree, so
@@ -260,7 +261,9 @@ class SessionTable:
             self._remove(session)
 
     def finish_entry(self) -> None:
-        """Write one row for each session that the entry used."""
+        """Finish applying a log entry: write one storage row for each client session that its
+        commands used.
+        """
         for identity in sorted(self._touched):
             session = self._touched[identity]
             self._write(session)

@@ -37,8 +37,8 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks the queries by which this group finds out whether a three-phase transaction,
-    pre-committed here, has committed in any other group.
+    """The state of an inquiry into the outcome of a three-phase transaction. This group has
+    pre-committed the transaction, and queries the other groups for whether it committed.
 
     The inquiry starts when another participant (``group``) has no record of the transaction.
 
@@ -53,8 +53,8 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts the transaction of `phase`, once all other participants
-        have ruled out that it committed. Until then, return None.
+        """Return the command that aborts the transaction described by `phase`. Return None while
+        any other participating group may still have committed it.
         """
         if self.pending:
             return None
@@ -139,7 +139,9 @@ class Phases:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests that complete transactions whose client has stopped responding."""
+        """Yield the requests that commit or abort abandoned three-phase transactions. A transaction
+        counts as abandoned when its client has made no progress for too long.
+        """
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue

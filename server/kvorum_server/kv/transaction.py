@@ -53,7 +53,9 @@ from kvorum_server.types import GroupId
 
 
 class Prepared(NamedTuple):
-    """A transaction that holds locks in this group. ``since`` is log time in milliseconds."""
+    """A transaction that is prepared in this group and holds locks here. ``since`` is the time at
+    which it was prepared, in milliseconds on the group's replicated clock.
+    """
 
     identity: TransactionId
     since: int
@@ -241,14 +243,18 @@ class Transactions:
         result.done.SetInParent()
 
     def confirm(self, confirm: Confirm, result: Result, _: Budget) -> None:
-        """Record that another group has pre-committed, and commit once all participants have."""
+        """Record that another group has pre-committed a three-phase transaction. Commit the
+        transaction once all participating groups have pre-committed it.
+        """
         result.done.SetInParent()
         number = confirm.transaction.number
         if number in self._phases and self._phases.confirm(number, confirm.participant):
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Abort a three-phase transaction after a client timeout or another group's abort."""
+        """Abort a three-phase transaction because its client timed out or another group aborted it.
+        A client timeout is ignored once this group has pre-committed.
+        """
         result.done.SetInParent()
         number = drop.transaction.number
         if number not in self._phases:
@@ -465,7 +471,9 @@ class Transactions:
             yield number, Prepared(prepare.transaction, since), prepare.part
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory, including the locks, differs from the rows."""
+        """Raise AssertionError if the transactions and locks in memory differ from those in
+        storage.
+        """
         self._phases.check_invariants(self._prepared)
         self._decisions.check_invariants()
         loaded = {number: (prepared, part) for number, prepared, part in self._load_prepared()}

@@ -36,14 +36,17 @@ _HEADER_FIELDS = {"create_revision": 0, "mod_revision": 1, "version": 2, "lease"
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """The branch that a txn takes, and the branches of the txns nested in it."""
+    """Records whether a Txn command takes its success or its failure branch. ``nested`` records the
+    same for each Txn inside that branch.
+    """
 
     succeeded: bool
     nested: tuple["Path", ...]
 
 
 class TxnExecution:
-    """One execution of a Txn command.
+    """Executes one Txn command: evaluates its compares, then runs its success or failure operations
+    atomically.
 
     Limits apply to the txn as a whole: ``range_keys_max`` bounds the keys compared and deleted, and
     the page limits bound the items and bytes returned. A range that exceeds the remaining budget
@@ -63,7 +66,9 @@ class TxnExecution:
         self._budget = budget
 
     def run(self, txn: Txn, result: Result) -> None:
-        """Apply the whole txn, or raise Rejection and change nothing."""
+        """Apply the compare-and-branch command `txn` atomically, and fill in `result`. If any
+        operation fails, undo all changes and raise Rejection.
+        """
         path = self._choose(txn)
         self._versions.begin_transaction()
         try:
@@ -128,7 +133,8 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Reject a put of `key` if a lease revocation or sequential put in this txn wrote it.
+        """Raise Rejection if an earlier operation of this Txn command has already changed `key`.
+        This covers keys deleted by a lease revocation or created by a sequential put.
 
         Admission checks the keys that the txn names. The keys of a revoked lease or a sequential
         put are known only now, so every put after such an operation is checked here.

@@ -125,7 +125,9 @@ class WatchGroup:
         ]
 
     def deliver(self, change: Change, changes: Changes) -> int:
-        """Queue `change` for the matching watches, and return the units of work that this took."""
+        """Queue the key change `change` as an event for each watch that matches it. Return the cost
+        of doing so, which counts towards the limit on work per call of ``advance``.
+        """
         _, key, version, _ = change
         found = self._index.find(key)
         if not found:
@@ -163,7 +165,9 @@ class WatchGroup:
 
 
 def _join(events: list[bytes]) -> Iterator[bytes]:
-    """Batch encoded events into WatchEvents that fit in a frame or hold a single event."""
+    """Pack the encoded `events` into WatchEvents messages, and yield each message encoded. A
+    message holds at most ``JOINED_BYTES_MAX`` bytes of events, unless it has only one event.
+    """
     begin = size = 0
     for end, event in enumerate(events):
         size += len(event)
@@ -245,7 +249,8 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Queue new events for the watches within the work budget `effort`. Return what is left.
+        """Queue the events in `changes` that the watches have not received yet. `effort` limits the
+        work; each event read or queued uses some of it. Return the unused effort.
 
         Collect the events with ``take_queued``. A watch group can stop between any two events and
         continue in the next turn.
@@ -265,7 +270,8 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Queue events for `watch_group` until it has caught up or its work budget is used up.
+        """Queue events for the watches in `watch_group` until they have caught up. Each event uses
+        up some of `effort`, the limit on the work of this call.
 
         It stops when `effort` has dropped to `reserve`. Return the remaining effort.
         """
@@ -293,7 +299,9 @@ class GroupWatches:
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Advance `watch_group` to `position`, merging it with the watch groups that it passes."""
+        """Advance `watch_group`, a set of watches, to `position` in the event history. Merge it
+        with every other set that it reaches on the way, and return the merged set.
+        """
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]
             self._remove(other)

@@ -178,7 +178,8 @@ class Access:
         return not is_present and any(one.name == name for one in roster.removed.values())
 
     def token_end(self, token: str) -> int | Error | None:
-        """Return the log time at which a token expires, or why it is invalid.
+        """Return the expiry time of the login token `token`, on the cluster's clock. Return an
+        Error if the token is invalid.
 
         The result is None if auth is disabled or `token` is not a token.
         """
@@ -207,7 +208,9 @@ class Access:
 
     @property
     def can_issue(self) -> bool:
-        """Whether the token signing key exists. It is generated shortly after the first user."""
+        """Whether login tokens can be issued. This requires the signing key, which is generated
+        shortly after the first user is created.
+        """
         accounts = self._accounts
         return accounts is not None and bool(accounts.state.token_key)
 

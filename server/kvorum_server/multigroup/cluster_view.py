@@ -28,7 +28,8 @@ class ClusterView:
         return None if replica is None or replica.consensus.rebuilding else self._last_known()
 
     def _last_known(self) -> CatalogMachine | None:
-        """Return the catalog even while it is being rebuilt.
+        """Return this node's copy of the catalog (the cluster's metadata), even if it is out of
+        date because it is being rebuilt. Return None if the node has no copy.
 
         Stale addresses are better than none, and every node supports an older feature level.
         """

@@ -80,7 +80,9 @@ class GroupRequests:
         peers: Collection[NodeId],
         activate: Callable[["Replica"], object],
     ) -> None:
-        """Start with no calls. `activate` schedules a replica for the ReplicaManager's turn."""
+        """Start with no pending requests. `activate` is a callback that marks a replica as having
+        work, so that the ReplicaManager processes it.
+        """
         self._activate = activate
         self._identity = identity
         self._directory = directory
@@ -131,7 +133,8 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests that the state machine of `replica`, a leader, has for other groups.
+        """Send requests to other groups on behalf of the leader `replica`. Its state machine needs
+        these requests to complete unfinished transactions.
 
         They come from ``StateMachine.deferred_requests``. Each response yields a command for the
         local group, which is queued until the log accepts it. A request that is still needed is
@@ -256,7 +259,9 @@ class GroupRequests:
         return bool(self._own)
 
     def send_responses(self, outbox: Outbox) -> None:
-        """Convert the replies in `outbox` that are for other nodes into GroupAnswer messages."""
+        """Move the replies to other nodes' commands out of ``outbox.replies``, and queue each
+        result as a GroupAnswer message to the requesting node.
+        """
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))
             for request, result in zip(reply.ids, reply.results, strict=True):

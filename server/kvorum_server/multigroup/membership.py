@@ -369,7 +369,8 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create and return a replica when its leader first contacts it; otherwise return None.
+        """Create a replica on this node when a group's leader sends the first message to it. Return
+        the new replica, or None if `envelope` is not such a message.
 
         The replica starts as an empty learner. Only this method and the bootstrap record create
         replicas. An existing replica with a lower id is removed first, because a higher id is
@@ -423,7 +424,8 @@ class MembershipManager:
         return None
 
     def removal_obstacle(self, identity: NodeId) -> str | None:
-        """On the catalog leader: return why removing a node would lose a quorum, or None.
+        """Return an error message if removing the node `identity` would leave a group without a
+        quorum, or None otherwise. Call this on the leader of the catalog (the metadata group).
 
         With several partitions, only the catalog is checked, because partitions move away first.
         """

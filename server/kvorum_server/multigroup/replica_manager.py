@@ -77,7 +77,8 @@ class NodeRandomness(Randomness, SecretSource, Protocol):
 
 
 class ReplicaManager:
-    """All replicas of a node.
+    """Runs all Raft replicas of one node. It processes events and returns the network and log I/O
+    for the caller to perform.
 
     Only ``turn``, ``skip_ticks`` and ``moved_to`` change its state. The other public methods and
     properties are read-only.
@@ -266,7 +267,9 @@ class ReplicaManager:
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply committed entries unless I/O must go first. Return the replicas that applied any.
+        """Apply the committed log entries of the active replicas, and return the replicas that
+        applied any. Applying is postponed while messages or log records are waiting to be sent or
+        written.
 
         Applying a large entry takes milliseconds, so pending messages and log records are sent
         first, and the next call of ``turn`` applies. A follower also waits until its write is
@@ -555,7 +558,9 @@ class ReplicaManager:
                 replica.consensus.step_down()
 
     def _transfer_rows(self, replica: Replica, outbox: Outbox) -> None:
-        """Advance snapshot transfers. A complete snapshot is flushed before it is installed."""
+        """Continue sending and receiving the snapshots of `replica`. A fully received snapshot is
+        flushed to disk and then installed.
+        """
         for space in replica.transfers.take_abandoned():
             self._overlay.engine.drop(space)
         if not replica.state_check.lacks_majority:

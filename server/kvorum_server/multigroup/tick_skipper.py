@@ -63,7 +63,9 @@ class TickSkipper:
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Do not skip the next tick if a log write is in flight or an `active` replica is busy."""
+        """Mark the node as busy if a log write is in flight or a replica in `active` has work. A
+        busy node does not sleep through the next tick.
+        """
         if self._writes:
             self._is_idle = False
         if self._is_idle:

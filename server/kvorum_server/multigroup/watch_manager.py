@@ -57,8 +57,8 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the point in the event history of `group` up to which all of this connection's
-        watches have received their events, and the highest watch id for which that holds.
+        """Return how far this connection's watches on `group` have progressed, as (position in the
+        event history, highest watch id that the position applies to).
 
         The result is a position, at most `end`, before which all of them have received every event,
         and the newest watch id to which that applies. A watch without a start revision that was
@@ -247,7 +247,9 @@ class WatchManager:
                 self._groups[group].park(watch)
 
     def resume(self, connection: int) -> None:
-        """Resume the watches of a client whose replies have drained."""
+        """Resume the paused watches of the client `connection`. Called when its queue of unsent
+        replies has drained.
+        """
         watcher = self._watchers.get(connection)
         if watcher is not None and watcher.is_paused:
             watcher.is_paused = False
@@ -264,7 +266,9 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Deliver watch events within the work budget of `outbox`. `now` is in milliseconds."""
+        """Queue pending watch events for clients in `outbox`. ``outbox.budget`` limits how many are
+        handled in one call. `now` is in milliseconds.
+        """
         if not self._groups and not self._due_progress:
             return
         for group, watches in list(self._groups.items()):

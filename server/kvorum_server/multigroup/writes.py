@@ -16,7 +16,9 @@ from kvorum_server.replica.outbox import Outbox, SendAfterSync
 
 @dataclass(slots=True)
 class PendingWrite:
-    """A write in flight, with the messages and actions to release once it is durable."""
+    """A write to the write-ahead log that is not durable yet. Once it is durable, the messages in
+    ``held`` are sent and the callbacks in ``then`` are called.
+    """
 
     number: int
     held: list[SendAfterSync]

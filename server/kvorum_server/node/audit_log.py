@@ -53,7 +53,9 @@ class AuditLog:
         reason: str = "",
         via: str = "",
     ) -> None:
-        """Queue a line. `via` is the address of the node that forwarded the request, if any."""
+        """Queue one record for the audit log file. `via` is the address of the node that forwarded
+        the audited request, if any.
+        """
         if self.lost > self._reported_lost and not self._lines.full():
             self._put(act="lost", about={"lines": self.lost - self._reported_lost}, outcome="lost")
             self._reported_lost = self.lost

@@ -33,7 +33,9 @@ class Health:
         """Cache of the groups placed on this node, with the catalog and index it was built from."""
 
     def update(self, now: float) -> bool:
-        """Update the leader check and return whether all checks pass."""
+        """Record whether this node is in contact with a leader at time `now`. Return whether all
+        readiness checks pass.
+        """
         if self._has_leader():
             self._led_at = now
         self._is_led = self._led_at is not None and now - self._led_at <= self._grace_seconds

@@ -167,7 +167,8 @@ class LocalMember:
         ]
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """Return extra addresses to dial in case two members have swapped addresses.
+        """Return extra addresses to connect to, in case this node and another member have swapped
+        addresses.
 
         The member whose address this node now uses may be at this node's old address.
         """

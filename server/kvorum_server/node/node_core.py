@@ -61,7 +61,9 @@ class Driver(Protocol):
     """
 
     def turn_soon(self) -> None:
-        """Schedule a call of ``NodeCore.turn``. At most one such call is requested at a time."""
+        """Schedule a call of ``NodeCore.turn``, which processes the queued events. The caller does
+        not request another call until that one has run.
+        """
         ...
 
     def tick_at(self, at: float) -> None:

@@ -55,7 +55,9 @@ def shared_handlers(
     backups: BackupService,
     logins: Logins,
 ) -> dict[str, Handler]:
-    """Return the handlers of the methods that are served over both frames and gRPC."""
+    """Return the RPC handlers by method name. They serve both transports: gRPC and kvorum's own
+    frame protocol.
+    """
     return {
         "KV/Session": clients.session,
         "KV/Watch": clients.watch,
@@ -71,7 +73,9 @@ def shared_handlers(
 
 
 def tls_policy_of(config: Config) -> TlsPolicy:
-    """Return the requirements that the TLS options place on callers."""
+    """Return the TLS policy for incoming connections, such as whether plaintext is accepted and
+    whether client certificates are required.
+    """
     return TlsPolicy(
         speaks_tls=bool(config.tls_certificate),
         takes_plain=config.tls_plain == "accepted",

@@ -82,7 +82,8 @@ def moved_members(
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Return the address that this node advertises, given its registered address `known`.
+    """Return the address at which other nodes should reach this node. `known` is the address that
+    the cluster has stored for it.
 
     An explicitly configured address wins. The listen address may be valid only on the local
     machine, so it can change the port but not the host.

@@ -50,7 +50,8 @@ class RestoreError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A group being restored: its local replica, if any, and the key prefix of its rows.
+    """A Raft group that is being restored from a backup. ``replica`` is the id of its replica on
+    this node, or None. ``space`` is the storage key prefix of its rows.
 
     ``meta`` is the group's starting position. The catalog has none.
     """
@@ -170,7 +171,8 @@ class BackupLoader:
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
-        """Return `items` grouped by the partition that owns them in the restored cluster.
+        """Return the backup's `items` as a mapping from partition to items. Each item goes to the
+        partition that owns its key in the restored cluster.
 
         If the number of partitions changes, the items get new lease ids.
         """
@@ -216,6 +218,8 @@ class BackupLoader:
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:
-    """Return a new lease id that is unique across groups and the same on every node."""
+    """Return the id that `lease` of `old_group` gets in the restored cluster. The id is unique
+    across groups, and every node computes the same one.
+    """
     digest = blake2b(b"%d %d" % (old_group, lease), digest_size=8).digest()
     return int.from_bytes(digest, "big") >> 1 or 1

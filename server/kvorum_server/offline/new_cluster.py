@@ -252,9 +252,9 @@ def _time_after_pending_deadlines(
 def _torn_transactions(
     found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
 ) -> Iterator[str]:
-    """Yield a warning for each cross-partition transaction that may lose its outcome or some of its
-    writes in the recovery. `found` has the transactions known to each surviving partition, and
-    `lost` lists the partitions that did not survive.
+    """Yield a warning for each cross-partition transaction that the recovery may leave incomplete.
+    Such a transaction may lose its outcome or some of its writes. `found` has the transactions of
+    each surviving partition. `lost` lists the other partitions.
     """
     waiting = {
         (group, one.transaction.number)

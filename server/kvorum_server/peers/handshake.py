@@ -235,7 +235,8 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
 
 
 def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
-    """Validate a hello on a node that belongs to a cluster.
+    """Validate a peer's handshake message `other` when this node already belongs to a cluster.
+    Raise HandshakeRejected if the peer must not connect.
 
     The bootstrap record proves membership. A peer that has it and was not removed is accepted, even
     if the local catalog does not list the peer yet.

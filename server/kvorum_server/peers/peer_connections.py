@@ -27,7 +27,9 @@ EXPECTED = (StreamBroken, MalformedFrame, RejectedByPeer)
 
 
 class PeerConnections:
-    """The tasks that dial and serve peer streams. Runs on the node's event loop."""
+    """Owns the asyncio tasks that open, accept and serve the streams to other nodes. Runs on the
+    node's event loop.
+    """
 
     def __init__(
         self,
@@ -177,7 +179,9 @@ class PeerConnections:
             await context.abort(Status[decision.status], decision.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
-        """Report a peer as lost unless it redials within the grace period."""
+        """Wait for the disconnected peer `identity` to reconnect. Report it as lost if it has not
+        reconnected when the grace period ends.
+        """
         await asyncio.sleep(self.streams.grace_seconds(random.random()))
         self.streams.report_lost(identity)
 

@@ -159,7 +159,7 @@ class Dialling:
         return wait * (1 + self._random()) / 2
 
     def contact(self) -> Contact | None:
-        """Return the node to dial now, or None if no connection attempt is needed."""
+        """Return the peer to connect to now, or None if no connection attempt is needed."""
         wanted, streams = self._wanted, self._streams
         if wanted is None or streams.is_connected(wanted) or streams.known(self._address) != wanted:
             return None
@@ -499,8 +499,8 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether the address that a peer advertises in its handshake `hello` is already on
-        this node's list of peer addresses.
+        """Return whether the address in a peer's handshake message `hello` is already on this
+        node's list of peer addresses.
 
         If it is listed for a different node, return True only if that node is connected and
         advertises the same address.

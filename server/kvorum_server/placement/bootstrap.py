@@ -132,7 +132,9 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
 
 
 def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """Return a warning for each option that the cluster overrides and each capped setting.
+    """Return warnings about settings that do not take effect. An option in `config` is ignored if
+    the cluster was created with another value. A cluster setting above its maximum is reduced to
+    that maximum.
 
     An option at its default counts as not set, because most nodes do not set these options.
 

@@ -88,8 +88,8 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Return what the group's replicated clock (log time) read `milliseconds` ago. The result
-        is an estimate that errs on the late side.
+        """Estimate the time on the group's replicated clock `milliseconds` ago. The estimate may be
+        later than the true time.
 
         A follower adds the time since it was last known to be up to date.
         """

@@ -67,7 +67,7 @@ RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
 @dataclass(slots=True)
 class Batch:
-    """The commands of one entry, and the clients that wait for their results."""
+    """The commands that go into one Raft log entry, and the clients that wait for their results."""
 
     submissions: list[Submission] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
@@ -191,8 +191,9 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set ``must_yield`` on the `submissions` at the indexes `positions`, and return the encoded
-    batch. The flag makes a command fail with LOCKED, because an earlier request waits for its keys.
+    """Set the ``must_yield`` flag on some of `submissions`, and return all of them as an encoded
+    batch. `positions` holds the indexes of the commands to flag. A flagged command fails with
+    LOCKED, because an earlier request is waiting for its keys.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.

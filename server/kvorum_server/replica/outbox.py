@@ -84,7 +84,9 @@ class TurnBudget:
 
 
 class Outbox:
-    """Collects the output of one ``ReplicaManager.turn`` call, and holds its work budget."""
+    """Collects the messages, client replies and log records that a node produces while it processes
+    one batch of events. ``budget`` limits the work done for that batch.
+    """
 
     def __init__(
         self,
@@ -112,14 +114,18 @@ class Outbox:
         self.refusals: dict[int, int] = {}
 
     def send(self, peer: NodeId, envelope: Envelope) -> None:
-        """Queue an envelope that can be sent immediately."""
+        """Queue the message `envelope` for the node `peer`. Use this only for messages that need
+        not wait for a log write to become durable.
+        """
         lane = self.urgent if isinstance(envelope.message, URGENT) else self.messages
         lane.setdefault(peer, []).append(envelope)
 
     def send_message(
         self, peer: NodeId, group: GroupId, source: ReplicaId, target: ReplicaId, message: Message
     ) -> None:
-        """Queue a message between two replicas of a group that can be sent immediately."""
+        """Queue a message from one replica of a group to another. Use this only for messages that
+        need not wait for a log write to become durable.
+        """
         self.send(peer, Envelope(group, source, target, message))
 
     def reply(
