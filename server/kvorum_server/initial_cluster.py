@@ -66,7 +66,9 @@ class InitialCluster:
 
     @property
     def bootstrapper(self) -> str:
-        """The name of the first node, which creates the cluster once all others report in."""
+        """The name of the first listed node. It creates the cluster once all other nodes have
+        contacted it.
+        """
         return self.members[0][0]
 
     @property

@@ -130,8 +130,9 @@ class FairShareLimiter:
             self._rejected = InFlight()
 
     def send_away(self, requests: int, size_bytes: int) -> int:
-        """Record `requests` rejected requests of `size_bytes` bytes in total, and return how many
-        milliseconds their client should wait before it retries.
+        """Record that requests were rejected because of overload. Return how many milliseconds
+        their client should wait before it retries. `requests` is their number and `size_bytes`
+        their total size.
         """
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes

@@ -124,7 +124,9 @@ class Logins:
         return identity.name, "password" if identity.password_version else "certificate"
 
     async def _preview(self, asked: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the user and the login method that the caller would have if auth were enabled."""
+        """Return the user that the caller would be authenticated as if auth were enabled, and the
+        login method.
+        """
         if asked.HasField("login"):
             _check_encrypted(caller)
             identity = await self._verify(asked.login.user, asked.login.password, caller.host)

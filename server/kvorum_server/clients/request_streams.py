@@ -48,7 +48,9 @@ class RequestStream(ClientStream[Reply]):
         """The number of requests received."""
 
     def receive(self, data: bytes) -> None:
-        """Convert a frame into events. Raise BadFrame if it is invalid."""
+        """Decode the client's frame `data`, and submit its commands and queries to this node. Raise
+        BadFrame if the frame is invalid.
+        """
         check_size(data)
         try:
             frame = ClientFrame.FromString(data)
@@ -113,7 +115,7 @@ class RequestStream(ClientStream[Reply]):
         return frame.SerializeToString()
 
     def end(self) -> None:
-        """Unregister the stream and release its requests."""
+        """Unregister this stream, and stop counting its requests as in flight."""
         self._sessions.forget(self.number)
         super().end()
 
@@ -153,7 +155,7 @@ class RequestStreams:
         return number
 
     def forget(self, number: int) -> None:
-        """Unregister a stream and release its requests."""
+        """Unregister the closed stream `number`, and stop counting its requests as in flight."""
         del self._open[number]
         self._shares.forget(number)
 
@@ -182,7 +184,7 @@ class RequestStreams:
             deliver(reply)
 
     def announce(self) -> None:
-        """Send the changed hello to all clients.
+        """Send the changed cluster information (members and partition table) to all clients.
 
         Idle clients get it too, because every node they know may be replaced before their next
         request.
@@ -217,7 +219,9 @@ class RequestStreams:
         inquiries: list[Inquiry],
         each_bytes: int,
     ) -> None:
-        """Post the requests of a frame, or reject them with BUSY. Raise BadFrame."""
+        """Pass a client's commands (`proposals`) and queries (`inquiries`) to this node for
+        processing. Reply with BUSY if the node is overloaded. Raise BadFrame if they are malformed.
+        """
         number, identity = stream.number, stream.identity
         for proposal in proposals:
             ids = tuple(proposal.ids[:])

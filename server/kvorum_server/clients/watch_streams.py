@@ -44,7 +44,9 @@ class WatchStream(ClientStream[Watched]):
         self._newest = 0
 
     def receive(self, data: bytes) -> None:
-        """Convert a frame into an event. Raise BadFrame or TooManyStreams."""
+        """Decode the client's frame `data`, and pass its watch requests to this node as a
+        WatchesRequested event. Raise BadFrame or TooManyStreams.
+        """
         check_size(data)
         try:
             frame = WatchFrame.FromString(data)

@@ -146,7 +146,9 @@ class ConsensusCore:
     # --- Input ---
 
     def at(self, now: int) -> None:
-        """Set the monotonic time in milliseconds, used for log time and bounded staleness."""
+        """Set this replica's clock to `now`, a monotonic time in milliseconds. The clock is used to
+        timestamp log entries and to bound the age of stale reads.
+        """
         assert now >= self.now_ms, "the caller's clock went backwards"
         if isinstance(self.state, Leader):
             # Cap the step, so that a paused leader extends leases instead of expiring them.

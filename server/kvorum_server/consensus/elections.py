@@ -143,8 +143,8 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether to restart this replica's pre-vote, because the competing candidate that
-        sent `request` may now grant it.
+        """Return whether this replica should restart its pre-vote. `request` comes from a competing
+        candidate, which may now grant that pre-vote.
 
         The sender lost the leader later than this replica did, and cannot win itself. It rejected
         the first pre-vote because it still had a live leader, so without a restart both would wait
@@ -160,8 +160,8 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should campaign although it has lost its state machine, so
-        that as leader it can send its log to the candidate `source`.
+        """Return whether this replica should campaign although it has lost its state machine. As
+        the leader, it could send its log to the candidate `source`.
 
         That is the case if `source` is a voter that cannot win because its log is behind, and this
         log still has the entries that it lacks.

@@ -46,8 +46,9 @@ class Follower:
         self._responded_at: int | None = None
 
     def fresh_at(self, applied: int) -> int:
-        """Return the latest time (ms) at which a state machine that has applied the entries up to
-        index `applied` was known to have every committed write. Return 0 if there is no such time.
+        """Return the latest time (ms) at which the state machine was known to be up to date, or 0
+        if there is none. `applied` is its last applied log index. Up to date means that it had
+        every write committed by that time.
         """
         if self._confirmed is not None and self._confirmed[0] <= applied:
             self._fresh_at = max(self._fresh_at, self._confirmed[1])

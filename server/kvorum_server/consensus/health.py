@@ -76,8 +76,9 @@ class ReplicaHealth:
         return has_quorum(self._core.log.configuration, with_space)
 
     def _keeps_up(self, progress: Progress) -> bool:
-        """Return whether the follower that `progress` tracks is at most slightly behind the commit
-        index. A follower that is still being probed counts as such until it misses too many probes.
+        """Return whether a follower is at most slightly behind the commit index. `progress` is its
+        replication state. While the leader is still probing for the end of the follower's matching
+        log, return True unless too many probes went unanswered.
         """
         if progress.state is ProgressState.PROBE:
             return progress.lost_probes < LOST_PROBES_MAX

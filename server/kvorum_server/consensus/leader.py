@@ -495,8 +495,9 @@ class Leader:
             progress.round_started_at = progress.sent_at
 
     def _send_round_to_fastest(self) -> None:
-        """Send the heartbeats that confirm leadership for pending reads only to the followers that
-        confirmed the previous reads. Send them to all followers if those no longer form a quorum.
+        """Send heartbeats to confirm leadership for the pending reads. Send them only to the
+        followers that confirmed the previous reads. If those no longer form a quorum, send them to
+        all followers.
 
         This saves work on the other followers. They are contacted at the next tick if the round is
         still unconfirmed.
@@ -512,8 +513,8 @@ class Leader:
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
-        """If a quorum has answered the current round of heartbeats, output the linearizable reads
-        that waited for it as ready to be served.
+        """Check whether a quorum has answered the current round of heartbeats. If so, mark the
+        linearizable reads that waited for this round as ready to be served.
 
         This also proves that this replica was the leader when the followers sent their earlier
         responses, so its commit index covered everything committed by then.

@@ -163,8 +163,8 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """Return the (index, term) of the last local entry that may also be in another replica's
-        log, given that the other log has an entry of `term` at `index`.
+        """Find the last entry that this log may share with another replica's log, and return its
+        (index, term). The other log is known to have an entry of `term` at `index`.
 
         That is the last position up to `index` whose term is at most `term`.
 

@@ -150,7 +150,9 @@ class Tally:
     rejected: set[ReplicaId] = field(default_factory=set)
 
     def record(self, replica: ReplicaId, granted: bool) -> None:
-        """Record a response, unless `replica` has already responded."""
+        """Record whether `replica` granted its vote. Ignore any later response from that
+        replica.
+        """
         if replica not in self.granted and replica not in self.rejected:
             (self.granted if granted else self.rejected).add(replica)
         assert not self.granted & self.rejected, "a replica both granted and rejected the vote"

@@ -45,7 +45,7 @@ CANCELLED_SECONDS: Final = 2.0
 
 
 class Requester:
-    """The context shared by the gateway calls of one user on one connection.
+    """The state shared by all ``kvorum.v1.Store`` calls of one user on one connection.
 
     It holds the user's identity and the parts of the gateway that serve those calls.
     """
@@ -104,7 +104,9 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Queue the request in the dispatcher of `caller`, once the partition table is known."""
+        """Send this call's request to the cluster through `caller`, the user's client library
+        connection. `caller` must already know the partition table.
+        """
 
     def _is_ready(self, caller: Caller) -> bool:
         return caller.dispatcher.table is not None
@@ -115,7 +117,9 @@ class DirectCall(ABC):
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Start the request."""
+        """Start serving the call's encoded request `message`. Fail the call if the request is
+        invalid or too many requests are in flight.
+        """
         requester = self._requester
         try:
             requester.limits.start_call(requester.connection, len(message))
@@ -187,8 +191,8 @@ class DirectCall(ABC):
         self._submit(caller)
 
     def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
-        """Run the coroutine `step` in a new task, on behalf of this call's user. Only the rare call
-        that must await further requests needs a task.
+        """Run the coroutine `step` in a new asyncio task, on behalf of this call's user. Most calls
+        use only callbacks. A call needs a task only if it must await further requests.
         """
         requester = self._requester
 

@@ -49,7 +49,9 @@ CREDENTIALS_CHECK_SECONDS = 1.0
 
 
 class LocalNode(Protocol):
-    """The parts of ``NodeCore`` that the gateway uses."""
+    """The parts of this process's ``NodeCore`` that are needed to serve
+    ``kvorum.v1.Store`` calls.
+    """
 
     config: Config
     manager: ReplicaManager
@@ -65,7 +67,9 @@ class DialNode(Protocol):
 
 
 class Gateway:
-    """The gateway of one node. ``methods`` has the methods of ``kvorum.v1.Store``, by path."""
+    """Serves the ``kvorum.v1.Store`` gRPC API on one node, for programs that do not use the client
+    library. ``methods`` maps each gRPC path to its method.
+    """
 
     def __init__(
         self,

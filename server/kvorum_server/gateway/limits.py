@@ -31,8 +31,8 @@ class StreamLimit:
 
     @contextlib.contextmanager
     def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Iterator[None]:
-        """Count `count` streams against the limits of `connection`, the user `identity` and the
-        node for the duration of a ``with`` block. Raise Busy if a limit would be exceeded.
+        """Reserve capacity for `count` streams during a ``with`` block. Raise Busy if that would
+        exceed the limit of `connection`, of the user `identity`, or of the node.
         """
         user = 0 if identity is None else identity.number
         self._check("this connection", self._connection, self._shares.held(connection) + count)
@@ -63,7 +63,7 @@ class StreamLimit:
 
 
 class Limits:
-    """The limits of one node's gateway."""
+    """One node's limits on concurrent ``kvorum.v1.Store`` calls: unary calls, scans and watches."""
 
     def __init__(self, config: Config) -> None:
         self._calls = FairShareLimiter(

@@ -38,11 +38,15 @@ class LocalRead(Protocol):
         ...
 
     def forward(self) -> None:
-        """Retry the query through the client library, because no local replica served it."""
+        """Retry the query through the client library, which can send it to another node. Called
+        when no replica on this node has served the query.
+        """
         ...
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether to stop waiting for the replica."""
+        """Return whether this read has waited too long for the replica on this node, and should be
+        retried through the client library.
+        """
         ...
 
 

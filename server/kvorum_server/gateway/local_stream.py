@@ -30,7 +30,9 @@ class LocalStream:
         stream.wake = self._deliver_soon
 
     def post(self, frame: bytes) -> None:
-        """Pass a frame to the node."""
+        """Deliver the request `frame` to the node in this process, without using the network. If
+        the node rejects the frame, the stream fails.
+        """
         if self._failure is None:
             try:
                 self._stream.receive(frame)
@@ -38,7 +40,7 @@ class LocalStream:
                 self._fail(StreamBroken(str(error), Status.RESOURCE_EXHAUSTED.name))
 
     async def write(self, frame: bytes, /) -> None:
-        """Pass a frame to the node."""
+        """Deliver the request `frame` to the node in this process, without using the network."""
         self.post(frame)
 
     async def read(self) -> bytes | None:

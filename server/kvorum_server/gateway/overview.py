@@ -45,7 +45,9 @@ async def cluster_overview(client: AsyncClient, denial: str = "") -> Json:
 async def _transactions(
     client: AsyncClient, denial: str
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
-    """Return the in-doubt transactions (None if unavailable) and the denial reason, if any."""
+    """Return the in-doubt transactions, or None if they are unavailable. Also return the reason if
+    access to them was denied.
+    """
     if denial:
         return None, denial
     try:
@@ -123,7 +125,9 @@ def _node(member: PeerStatus, node: NodeStatus | None) -> Json:
 
 
 def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> list[Json]:
-    """Return each partition with its token range, as fractions of the ring, and its replicas."""
+    """Return each partition with its replicas and its range of key hashes. The range is given as
+    fractions of the whole hash space.
+    """
     table = max((node.partitions for node in nodes), key=len, default=())
     replicas: dict[int, list[GroupStatus]] = {part.group: [] for part in table}
     for node in nodes:

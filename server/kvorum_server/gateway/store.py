@@ -36,7 +36,8 @@ LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
 
 
 class Streams:
-    """Serves the streaming methods. The deadline of a call covers all of it.
+    """Serves the streaming methods of ``kvorum.v1.Store``. A call's deadline applies to the whole
+    stream.
 
     Each page, and the start of a watch, is still limited to the default timeout.
     """
@@ -52,7 +53,9 @@ class Streams:
     async def scan(
         self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
     ) -> None:
-        """Send the items of a range, at the pace of the caller."""
+        """Handle ``Scan``: stream the items of a key range, only as fast as the client
+        reads them.
+        """
         with requester.limits.scans.hold(requester.connection, requester.identity):
             request = parse(api.ScanRequest, message)
             is_stale = request.HasField("max_staleness_ms")
@@ -73,7 +76,9 @@ class Streams:
     async def watch(
         self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
     ) -> None:
-        """Send the changes to a key or range, at the pace of the caller."""
+        """Handle ``Watch``: stream the changes to a key or range, only as fast as the client reads
+        them.
+        """
         hold = partial(requester.limits.watches.hold, requester.connection, requester.identity)
         with hold():
             request = parse(api.WatchRequest, message)
@@ -184,7 +189,9 @@ def _puts_message(items: list[wire.Item]) -> Message:
 async def serve_lease_call(
     name: str, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
 ) -> None:
-    """Serve one of the ``LEASE_METHODS``, which go to every partition."""
+    """Serve the lease call `name`, one of ``LEASE_METHODS``. Its request is sent to every
+    partition.
+    """
     kind, method = LEASE_METHODS[name]
     requester.limits.start_call(requester.connection, len(message), name == "LeaseKeepAlive")
     try:

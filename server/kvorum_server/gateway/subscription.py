@@ -47,11 +47,15 @@ class EventEncoder:
         self._recent: dict[bytes, EventBatch] = {}
 
     def batch_of(self, events: list[WatchEvent]) -> EventBatch:
-        """Return the batch for `events`."""
+        """Encode the watch `events`, and return an EventBatch with both the events and their
+        encoding.
+        """
         return EventBatch(events, self._encode(events))
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
-        """Return the batch for an encoded WatchEvents message."""
+        """Decode the WatchEvents message `watch_events` into an EventBatch. Calls with the same
+        bytes in one event loop iteration share the result.
+        """
         batch = self._recent.get(watch_events)
         if batch is None:
             if not self._recent:
@@ -71,11 +75,13 @@ class Subscriber(Protocol):
         ...
 
     def deliver(self, batch: EventBatch) -> None:
-        """Handle a `batch` of watch events, which the subscription already counts as delivered."""
+        """Handle a `batch` of watch events. The subscription will not deliver these
+        events again.
+        """
         ...
 
     def failed(self, error: KvorumError) -> None:
-        """Handle the end of the subscription."""
+        """Handle the `error` that has ended the subscription. No more events follow."""
         ...
 
 
@@ -139,8 +145,8 @@ class Relay:
         return events
 
     def next_revision(self) -> int:
-        """Return a revision such that :meth:`take` has returned all earlier events (0 if
-        unknown).
+        """Return the revision from which this watch would resume, or 0 if it is unknown.
+        :meth:`take` has already returned all events before that revision.
         """
         (feed,) = self._reader.feeds
         if feed.carrier is not None:
@@ -206,15 +212,16 @@ class Subscription:
         self._relays.clear()
 
     def refresh_positions(self) -> None:
-        """Advance the resume position of each partition that is watched through another node, using
-        the progress notifications received from that node.
+        """Update the revisions from which this watch would resume, for partitions watched through
+        other nodes. The new revisions come from those nodes' progress notifications.
         """
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 
     def check_relays(self, silence_seconds_max: float) -> None:
-        """Raise TooStale if a partition that is watched through other nodes has sent nothing for
-        clearly more than `silence_seconds_max`, so that the client can resume on another node.
+        """Check the partitions that are watched through other nodes. Raise TooStale if one has sent
+        nothing for `silence_seconds_max` plus a grace period. The client can then resume the watch
+        on another node.
         """
         for position, relay in self._relays.items():
             # The library probes an idle node, and then waits as long again for the response.

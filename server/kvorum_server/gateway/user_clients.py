@@ -21,7 +21,7 @@ Password logins have their own client, so that the serving node verifies the pas
 
 
 def key_of(identity: Identity | None) -> ClientKey:
-    """Return the key of the client that serves `identity`."""
+    """Return the dictionary key under which the client for the user `identity` is cached."""
     return None if identity is None else (identity.number, bool(identity.password_version))
 
 

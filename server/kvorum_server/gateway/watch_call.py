@@ -42,7 +42,8 @@ class WatchCall:
         self._is_quiet = False
 
     async def run(self, progress_seconds: float, silence_seconds_max: float) -> None:
-        """Send changes until the call is cancelled, and progress if there are none for a while.
+        """Send watch events to the client until the call is cancelled. While there are no events,
+        send a progress notification about every `progress_seconds`.
 
         Raise the KvorumError that ends the watch.
         """

@@ -43,7 +43,7 @@ _silent.addHandler(logging.NullHandler())
 
 
 class OverLimitProtocol(asyncio.Protocol):
-    """The protocol for a connection above the limit."""
+    """Rejects a new HTTP connection with status 503 because too many connections are open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send a 503 response and close the connection."""
@@ -106,7 +106,8 @@ class HttpServer:
         self._probe_listener: asyncio.Server | None = None
 
     async def start(self, probe_address: str = "") -> None:
-        """Set up the routes of the main port, and listen on `probe_address` unless it is empty.
+        """Start serving HTTP on the node's main port. If `probe_address` is not empty, also serve
+        the health checks on that address.
 
         Raise StorageError if the address cannot be bound.
         """

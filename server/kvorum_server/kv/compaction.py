@@ -64,7 +64,10 @@ class Cleaner:
         self._cleared_revision = 0
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Delete about `events_max` events, in whole rows. Return False if none are left."""
+        """Delete about `events_max` watch events up to `compacted_revision`, and the old key
+        versions that they replaced. Return whether more may be left. Storage rows are deleted
+        whole.
+        """
         if self._cleared_revision == compacted_revision:
             return False
         assert compacted_revision > self._cleared_revision, (
@@ -87,8 +90,8 @@ class Cleaner:
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Delete the old key versions that compaction has made unreadable, for each watch event
-        stored in `row`. Return the number of events.
+        """Delete the old key versions that compaction has made unreadable. Only the keys of the
+        watch events in the storage row `row` are checked. Return the number of those events.
 
         Let C be `compacted_revision`. For an event (key, r) that superseded revision p:
 

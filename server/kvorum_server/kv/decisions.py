@@ -85,8 +85,8 @@ class Decisions:
             self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Record that the groups listed in `settle` have applied a transaction's outcome, by
-        removing them from the participants that still have to be notified.
+        """Record that the groups listed in `settle` have applied a transaction's commit or abort.
+        They no longer have to be notified of it.
         """
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:

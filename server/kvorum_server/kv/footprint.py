@@ -25,9 +25,7 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether any range in this set contains a single key of `other`, or the first key
-        of one of the ranges of `other`.
-        """
+        """Return whether a key or range of `other` starts inside one of this set's ranges."""
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
             or any(is_in_range(first, start, end) for first, _ in other.ranges)

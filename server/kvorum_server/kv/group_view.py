@@ -37,7 +37,9 @@ COUNTER_MAX = 1 << 52
 
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """A batch of encoded items or leases, and their number."""
+    """Consecutive key-value items or leases of a backup: ``count`` records, encoded in
+    ``payload``.
+    """
 
     count: int
     payload: bytes
@@ -90,7 +92,8 @@ class GroupView:
 
 
 def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterator[Slice]:
-    """Concatenate encoded items or leases into batches of at most `rows_max` and `bytes_max`.
+    """Concatenate the `encoded` key-value items or leases into batches. A batch has at most
+    `rows_max` records and `bytes_max` bytes.
 
     An item larger than `bytes_max` gets its own batch.
 

@@ -137,8 +137,9 @@ class History:
             yield None if found is None else (escaped, found)
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
-        """Return the storage row (key, value) of the newest past version of a key at or below
-        `revision`, or None if there is none. `escaped` is the key in its storage encoding.
+        """Look up a key's newest past version at or below `revision`. Return its storage row as
+        (row key, row value), or None if there is none. `escaped` is the key in its storage
+        encoding.
         """
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)

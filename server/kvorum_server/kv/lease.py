@@ -235,7 +235,8 @@ class LeaseTable:
         return lease.ttl_ms
 
     def end(self, identity: int) -> None:
-        """Mark a lease as ending, so that it is deleted together with its last key.
+        """Mark the lease with the id `identity` as expired or revoked. It is deleted together with
+        its last key.
 
         Normally a lease and its keys are deleted in one revision. If it has more keys than one
         command may delete, the lease stays in the *ending* state. It cannot be renewed or get new
@@ -337,8 +338,8 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease` under the id `identity`. Delete it instead if it has no keys left and it
-        has expired, was revoked, or was created only for the TTL of a single key.
+        """Store `lease` under the id `identity`, or delete it if it is no longer needed. A lease
+        without keys is deleted if it has expired, was revoked, or existed only for one key's TTL.
         """
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)

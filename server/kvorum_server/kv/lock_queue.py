@@ -92,8 +92,8 @@ class QueueEntry:
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Postpone the expiry of this queue entry until the blocked client is expected to have
-        retried: by `intervals` times the delay between its last two attempts, within fixed bounds.
+        """Keep this queue entry until the blocked client is expected to retry. The new lifetime is
+        `intervals` times the delay between the client's last two attempts, within fixed bounds.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -180,8 +180,8 @@ class LockQueue:
             entry.extend(log_time)
 
     def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
-        """Return whether the keys in `footprint` conflict with a lock that has been held for so
-        long that the client of its transaction has probably crashed.
+        """Return whether the keys in `footprint` conflict with an abandoned lock. A lock counts as
+        abandoned if it is old enough that its client has probably crashed.
 
         Priority would not help the request, and it would block others until the lock times out.
         """
@@ -205,7 +205,8 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Create, renew or release a transaction's claim on keys. Return whether it may proceed.
+        """Create, renew or release a transaction's reservation of the keys that it will use. Return
+        whether the transaction may proceed.
 
         ``applied`` and ``last_index`` are log indexes of this replica. Raises Rejection if the
         queue is full or waiting in it is pointless.
@@ -253,9 +254,10 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether the transaction whose key reservation is `entry` may continue: no
-        conflicting request is ahead of it. With `activate`, the keys must also be unlocked, and the
-        log entries that preceded its turn must be applied.
+        """Return whether a transaction may continue. `entry` is its key reservation in the lock
+        queue, and no conflicting request may be ahead of it. With `activate`, the keys must also be
+        unlocked. The log must then also be applied as far as it reached when `entry` became first
+        in the queue.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -280,8 +282,8 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the queue entry `own` arrived before all unexpired reservations that
-        conflict with its keys. Always true for a backup.
+        """Return whether `own` is first in the lock queue: no unexpired reservation of conflicting
+        keys arrived before it. A request made by a backup always counts as first.
         """
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -301,8 +303,8 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the queue entry `own` no longer has a conflicting entry ahead of it. It may
-        use its keys once the log is applied up to `last_index`.
+        """Record that no conflicting request is ahead of `own` in the lock queue any more. The
+        request `own` may use its keys once the log is applied up to `last_index`.
 
         Conflicting queue entries that have expired lose their priority.
         """
@@ -452,8 +454,8 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether `command`, which a lock has blocked, gets priority over transactions that try
-    to lock its keys later. `level` is the cluster's feature level.
+    """Return whether `command` gets priority while it waits for a lock. The priority applies over
+    transactions that try to lock its keys later. `level` is the cluster's feature level.
 
     If so, they cannot acquire new locks on its keys before it is retried.
     """

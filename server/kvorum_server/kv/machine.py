@@ -398,8 +398,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Advance the group's revision to at least ``command.revision``, so that new revisions and
-        fencing tokens exceed all those of the cluster from which this cluster's data was copied.
+        """Advance the group's revision to at least ``command.revision``. This is used after data
+        was copied from another cluster. New revisions and fencing tokens then exceed those of that
+        cluster.
 
         The skipped revisions count as compacted.
         """

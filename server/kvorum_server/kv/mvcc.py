@@ -288,7 +288,9 @@ class Versions:
         number: int,
         lease: int,
     ) -> bytes:
-        """Add an event to the current entry and return its encoded version."""
+        """Record a write to `key` as a watch event of the log entry being applied. Return the key's
+        new version, encoded.
+        """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
         if self._offset + size > CHUNK_BYTES and parts:

@@ -35,7 +35,7 @@ _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 
 class Operations:
-    """Executes operations on a group's versions and leases."""
+    """Executes puts, deletes, reads and other operations on one Raft group's keys and leases."""
 
     __slots__ = ("_history", "_leases", "_locks", "_overlay", "_versions")
 
@@ -114,7 +114,8 @@ class Operations:
         result.delete.revision = versions.revision_so_far
 
     def delete_range(self, delete: DeleteRange, result: Result, budget: Budget) -> None:
-        """Delete the keys of a range in order, until `budget` is used up.
+        """Delete the keys of a range in key order. Stop at the limits in `budget` on the number of
+        keys and the response size.
 
         An atomic delete that exceeds the budget raises RANGE_TOO_LARGE and deletes nothing.
         """
@@ -304,8 +305,8 @@ def compacted(versions: Versions, revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Subtract the size of `version`, a key's previous value that the txn returns, from the
-    response size left in `budget`. Raise Rejection if it does not fit.
+    """Count `version` towards the response size limit in `budget`. Raise Rejection if it does not
+    fit. `version` is a key's previous value, which a txn returns to the client.
     """
     if not budget.take(len(version)):
         raise Rejection(
