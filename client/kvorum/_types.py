@@ -253,7 +253,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class ExpectedMember:
-    """A node that was added but has not joined yet.
+    """A node that was added to the cluster but has not joined yet.
 
     Part of `Membership`; users do not construct it.
 

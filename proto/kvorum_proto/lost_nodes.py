@@ -13,13 +13,17 @@ FILE = "lost-nodes.json"
 
 
 def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
-    """Record the excluded nodes, ignoring errors so that a full disk cannot fail the recovery."""
+    """Record in the data directory `data` that a recovery excluded the nodes `names` from the
+    cluster. Ignore write errors, so that a full disk cannot make the recovery fail.
+    """
     with contextlib.suppress(OSError):
         (data / FILE).write_text(json.dumps({"lost": sorted(names)}) + "\n", encoding="utf-8")
 
 
 def read_lost_nodes(data: Path) -> frozenset[str]:
-    """Return the names of the excluded nodes; empty if `data` was not recovered."""
+    """Return the names of the nodes that a recovery excluded from the cluster, as recorded in the
+    data directory `data`. Return an empty set if there is no readable record.
+    """
     try:
         return frozenset(map(str, json.loads((data / FILE).read_bytes())["lost"]))
     except (OSError, ValueError, KeyError, TypeError):

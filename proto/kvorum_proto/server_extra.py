@@ -22,7 +22,9 @@ MODULES = (
 
 
 def installation_problem() -> str | None:
-    """Return an error message if the server extra is missing, otherwise None."""
+    """Return an error message if the server's dependencies (`kvorum[server]`) are not installed,
+    otherwise None.
+    """
     if all(map(importlib.util.find_spec, MODULES)):
         return None
     return "the server is not installed: pip install 'kvorum[server]'"

@@ -44,7 +44,7 @@ def main() -> None:
 
 
 def _require_extra() -> None:
-    """Exit with an error if only the client and the CLI are installed."""
+    """Exit with an error if the server's dependencies (`kvorum[server]`) are not installed."""
     if problem := installation_problem():
         sys.exit(_report_error(problem, 1))
 

@@ -188,7 +188,9 @@ class Caller:
         self.dispatcher.submit(call)
 
     def begin_watch(self, creates: Sequence[WatchCreate], now: float) -> Reader:
-        """Start a watch, with one message for each of its groups."""
+        """Start a watch, and return the buffer that receives its events. `creates` has one create
+        request for each Raft group that the watch covers.
+        """
         return self.connections.watches.begin(creates, now)
 
     def send_and_forget(

@@ -26,7 +26,10 @@ CLOSING_SECONDS = 0.5
 
 
 class Connections:
-    """A client's connections: one `Pump` for requests, one for watches, and their DNS lookups.
+    """Manages a client's connections to the nodes, and the DNS lookups that find those nodes.
+    Requests and watches use separate connections.
+
+    One `Pump` performs the I/O for requests, and another one for watches.
 
     If their event loop is closed, they are recreated on the next one.
     """
@@ -116,7 +119,9 @@ class Connections:
                 pump.flush_soon()
 
     async def addresses(self) -> tuple[str, ...]:
-        """Finish the due DNS lookups and return all addresses; raise `Unavailable` if none."""
+        """Return the addresses of all known nodes, after running any DNS lookups that are due.
+        Raise `Unavailable` if no address is known.
+        """
         self.pump()
         if self._lookups is not None:
             await self._lookups.finish()
@@ -155,7 +160,9 @@ class Connections:
                 await asyncio.wait(ending)
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
-        """Close the sessions on a best-effort basis; any that remain open expire."""
+        """Ask the cluster to close this client's sessions, and ignore failures. A session that
+        stays open expires later.
+        """
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS
         for route, session in self._dispatcher.open_sessions():

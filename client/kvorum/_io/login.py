@@ -83,8 +83,8 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait until one of the login requests that are in flight finishes. First send a login
-        request to the node at `address` if there is no other request worth waiting for.
+        """Wait until a login request to any node finishes. Concurrent connections share these
+        requests. If none is worth waiting for, first send one to the node at `address`.
 
         Logins at other nodes are awaited only until the event loop time `wait_until`. Return the
         result of the login at `address` if it has finished, otherwise None. Raises StreamBroken if

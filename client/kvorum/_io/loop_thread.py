@@ -110,8 +110,8 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Run the next callback that the coroutine has passed to the calling thread with
-        `delegate`, waiting briefly for one to arrive.
+        """Run one callback from the queue that `delegate` fills. If the queue is empty, wait
+        briefly for a callback.
 
         Called by the thread that waits for the coroutine. Also returns on a timeout or when the
         coroutine finishes, so the caller must check the state of the call.

@@ -55,11 +55,14 @@ class Core(Protocol[Frame_contra]):
     """
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
-        """Return the frames to write now."""
+        """Return the encoded messages that are ready to be sent, each with the connection to send
+        it on.
+        """
         ...
 
     def links_to_open(self) -> list[Link]:
-        """Return the links (per-node connection states) for which a stream should be opened now.
+        """Return the nodes to which the client should connect now. Each is represented by a `Link`,
+        which holds the state of the connection to that node.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -71,7 +74,7 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def tick(self, now: float) -> None:
-        """Process timeouts."""
+        """Handle the deadlines and timers that have expired by the event loop time `now`."""
         ...
 
     def stalled(self, since: float, now: float) -> None:
@@ -87,11 +90,11 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """Handle a stream that ended or failed to open."""
+        """Record that the stream to a node has ended or could not be opened."""
         ...
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of the client's credentials."""
+        """Handle an authentication failure: a node has rejected this client's credentials."""
         ...
 
 
@@ -135,7 +138,9 @@ class FrameQueue:
         return frame
 
     def clear_congestion(self) -> bool:
-        """Clear the link's `congested` flag if the queue is short; return whether it changed."""
+        """Clear the connection's `congested` flag if at most OUTBOX_BYTES_MAX bytes wait to be
+        sent. Return whether the flag changed.
+        """
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
             return True

@@ -30,8 +30,10 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Makes an `async with` block raise the exception class `error` if the lock or lease that the
-    block holds is lost. With `cancel`, the loss also cancels the block. Blocks may nest.
+    """Reports the loss of a lock or lease to the `async with` block that holds it. The block raises
+    an exception of the class `error`. If `cancel` is true, the block is also cancelled.
+
+    Blocks may nest.
     """
 
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:

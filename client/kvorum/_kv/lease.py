@@ -112,8 +112,8 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Mark this `Lease` as ended, so that puts can no longer use it. It is granted separately
-        in each partition; return those grants, which the caller must revoke.
+        """Mark this `Lease` as ended, so that puts can no longer use it. Return one
+        `KeptAliveLease` for each partition in which it was granted. The caller must revoke them.
         """
         self._is_open = False
         while self._unconfirmed:

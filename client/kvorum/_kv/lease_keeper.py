@@ -154,7 +154,9 @@ class LeaseKeeper:
         self._set_timer()
 
     def _renew(self, group: int, due: list[KeptAliveLease], now: float) -> None:
-        """Send an urgent renewal. Overloaded nodes still accept it, so that locks are not lost."""
+        """Send one request to renew the leases `due` in `group`. The request is urgent: even
+        overloaded nodes accept it, so that locks are not lost.
+        """
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.leases.extend(
             kept_lease.lease for kept_lease in due

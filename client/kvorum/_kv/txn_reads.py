@@ -34,8 +34,8 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A read in a txn for which the node returned an incomplete `result`. `query` repeats that read
-    at the revision that the txn saw.
+    """A txn read that must be repeated because the node truncated its `result`. `query` reads the
+    same keys at the revision that the txn saw.
     """
 
     query: wire.Query
@@ -155,8 +155,9 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return a revision at which `read`, one operation of a txn, can be repeated with the same
-    result. `position` is its index in the txn, and `writes` are the changes that the txn made.
+    """Return a revision at which a read from a txn can be repeated with the same result.
+
+    `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
 
     Return 0 if there is no such revision. All writes of a txn share the revision `last`, so no
     revision shows a range that was changed both before and after the read. Two nested txns can do

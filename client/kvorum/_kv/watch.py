@@ -221,8 +221,8 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: float | None, count: int) -> bool:
-        """Wait at most `timeout` seconds for events, and make up to `count` of them available to
-        `_read`. Return whether any arrived. Raise `ClientClosed` if the watch is closed.
+        """Wait at most `timeout` seconds for watch events, and return whether any arrived. `_read`
+        can then return up to `count` of them. Raise `ClientClosed` if the watch is closed.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -235,14 +235,14 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """Return the next event without waiting, or None if none is ready. Events become ready when
-        the `_take` method moves them out of the receive buffer. Thread-safe.
+        """Return the next watch event that `_take` has made available, or None if there is none.
+        Does not wait. Thread-safe.
         """
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:
-        """Wait until this watch has events, make up to `count` of them available to `_read`, and
-        return True. Return False if the watch is closed, and raise its error if it has failed.
+        """Wait until this watch has events, and return True. `_read` can then return up to `count`
+        of them. Return False if the watch is closed. Raise the watch's error if it has failed.
         """
         reader, pump = await self._begin()
         watches = self._connections.watches
@@ -465,7 +465,7 @@ def _put_of(item: Item) -> Event:
 
 
 def _end(watches: WatchRegistry, reader: Reader, pump: Pump[WatchedFrame]) -> None:
-    """End a watch and send its cancellation."""
+    """Stop the watch whose events `reader` buffers, and ask the nodes to cancel it."""
     watches.end(reader)
     if not pump.loop.is_closed():
         pump.flush_soon()

@@ -178,7 +178,9 @@ class DoubleBarrier:
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Create this party's key, and wait until all parties arrive or the key is deleted."""
+        """Register this client at the barrier by creating a key. Wait until all clients have
+        arrived or that key is deleted.
+        """
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
             async with aclosing(mirrored(self._client, self._prefix)) as states:
@@ -203,8 +205,8 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Let the waiting clients pass the barrier. `parties` are their keys; one txn writes the
-        fencing token of `contender`, this client's entry, into all of them.
+        """Let the waiting clients pass the barrier, by writing this client's fencing token into
+        their keys in one txn. `parties` has those keys. `contender` is this client's entry.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -255,8 +257,10 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of a full set of `parties` waiting clients, if this client completes the set.
-    Otherwise return an empty list. `state` has the barrier's keys, and `own` is this client's key.
+    """Return the keys of the `parties` clients that may now pass the barrier, if this client was
+    the last of them to arrive. Otherwise return an empty list.
+
+    `state` has the barrier's keys, and `own` is this client's key.
 
     The set consists of the oldest keys with an empty value. Its newest key completes it.
 

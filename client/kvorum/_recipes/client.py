@@ -42,7 +42,9 @@ class Turn:
 
 
 class RecipeClient(KeyValue):
-    """The client that locks, queues and other recipes use: key methods, leases and shared state."""
+    """The internal client on which locks, queues and other coordination objects are built. It has
+    the key-value methods, renews their leases and holds the state that they share.
+    """
 
     def __init__(self, caller: Caller) -> None:
         super().__init__(caller)

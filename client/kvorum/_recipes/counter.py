@@ -118,7 +118,9 @@ class Counter:
             await self._lock.release()
 
     async def _update(self, by: int, timeout: float | None) -> None:
-        """Compute the sum locally and write it with compare-and-set."""
+        """Add `by` to the counter: read its value, compute the sum in the client, and write the sum
+        with compare-and-set.
+        """
         as_int64(by, "by")
         optimistic = Optimistic(self._client, self._name, ATTEMPTS_MAX)
         await optimistic.update(

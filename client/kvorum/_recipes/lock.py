@@ -273,7 +273,9 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the calling task's acquisition of the lock, or else the most recent one."""
+        """Return the `Hold` that records how the calling task acquired this lock. If that task has
+        none, return the most recent `Hold`.
+        """
         self._taken()
         owner = current_owner()
         own = (hold for hold in reversed(self._entered) if hold.owner is owner)

@@ -62,7 +62,8 @@ async def _read(
 async def mirrored(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0
 ) -> AsyncGenerator[Mirror, None]:
-    """Yield the keys under `prefix` now and after each change.
+    """Yield a dict of the keys and values under `prefix`: first the current contents, then again
+    after each change.
 
     The same object is updated in place. Close the iterator when leaving it early. With `limit`,
     only that many keys are read, so a mirror of that size may be incomplete.
@@ -94,7 +95,7 @@ def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Wa
 
 
 async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror:
-    """Read the range again, retrying during outages such as leader elections."""
+    """Read the keys under `prefix` again, and retry during outages such as leader elections."""
     while True:
         with suppress(Unavailable, DeadlineExceeded):
             return await read_state(client, prefix, limit=limit)

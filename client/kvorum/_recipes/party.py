@@ -96,7 +96,9 @@ class Presence:
         )
 
     async def _rejoin(self) -> None:
-        """Rejoin whenever the lease is lost, retrying indefinitely."""
+        """Register this client as a party member again whenever its lease is lost. Retry
+        indefinitely.
+        """
         while True:
             await asyncio.wait([self._taken().ended])
             try:

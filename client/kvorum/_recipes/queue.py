@@ -89,8 +89,10 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Return `(job id, keys of earlier consumers)` for the waiting consumer with the key
-    `consumer`. `lines` are the queue's keys for waiting consumers, jobs and claims on jobs.
+    """Find the job that the waiting consumer with the key `consumer` may claim. Return the job's id
+    and the keys of the consumers ahead of it.
+
+    `lines` has the queue's keys for waiting consumers, jobs and claims on jobs.
 
     The k-th waiting consumer gets the k-th free job. The job is empty if there are too few jobs.
 
@@ -332,8 +334,10 @@ class Queue:
     # --- Used by Job ---
 
     async def _take(self, begin: Begin) -> Taken | None:
-        """Register as a waiting consumer with a new lease, wait for a job, claim it and return it.
-        Return None if that lease is lost first. `begin` is called if no job is available yet.
+        """Wait for a job in the queue, claim it and return it. While waiting, this client is
+        registered as a consumer under a new lease. Return None if that lease is lost first.
+
+        The callback `begin` is called if no job is available yet.
         """
         contender = await contend(self._client.leases, self._keys.consumer, ttl_ms=self._ttl_ms)
         try:
@@ -351,8 +355,8 @@ class Queue:
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Watch the queue until the waiting consumer `contender` can claim a job; claim and return
-        that job. Return None if the consumer's key is deleted first.
+        """Watch the job queue until a job is free for the consumer `contender`. Then claim that job
+        and return it. Return None if the consumer's key is deleted first.
 
         `begin` is called when no job is available yet.
         """
@@ -383,9 +387,10 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Atomically claim the job with the id `job` for the waiting consumer `contender`, and
-        return it. Return None if the job is finished or already claimed, or if the consumer's key
-        was deleted.
+        """Atomically claim the job with the id `job`, and return it. `contender` is the waiting
+        consumer that gets the job.
+
+        Return None if the job is finished or already claimed, or if the consumer's key was deleted.
 
         The order of the operations matters: watchers must never see the job free and its consumer
         gone.

@@ -95,7 +95,7 @@ class View(Mapping[bytes, Item]):
             follower.result()
 
     async def _load(self) -> None:
-        """Load the whole range, then replace the current items."""
+        """Read the view's whole key range from the cluster, then replace the cached items."""
         watch = self._make_watch()
         items: dict[bytes, Item] = {}
         async for event in watch.present():
@@ -158,7 +158,9 @@ class View(Mapping[bytes, Item]):
 
     @property
     def revision(self) -> int:
-        """The revision up to which all changes are visible; the lowest of all partitions."""
+        """The revision up to which this view includes all changes. Each partition has its own
+        revision; this is the lowest of them.
+        """
         return min(self._watch.places.values(), default=1) - 1
 
     @property

@@ -42,7 +42,8 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join the queue, and return this client's entry once it holds the lock or a permit.
+        """Join the wait queue and wait for the lock or a semaphore permit. Return this client's
+        queue entry once the client holds it.
 
         If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
         that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
@@ -91,8 +92,8 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait until the wait queue entry `contender` is far enough forward to hold the lock or a
-        permit, or until its lease is lost. `ahead` has the keys of the entries in front of it.
+        """Wait until this client holds the lock or a permit, or loses its lease. `contender` is the
+        client's entry in the wait queue. `ahead` has the keys of the entries in front of it.
         """
         revision = contender.token
         while len(ahead) >= self._capacity:
@@ -103,8 +104,10 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough of the wait queue keys `ahead` are deleted after `revision` to free a
-        permit. Return early if `contender`, the entry that waits behind them, loses its lease.
+        """Wait until enough clients have left the wait queue to free a permit for the entry
+        `contender`. Return early if `contender` loses its lease.
+
+        `ahead` has the keys of the entries in front of it. Only deletions after `revision` count.
         """
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(

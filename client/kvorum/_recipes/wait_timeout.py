@@ -19,9 +19,10 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Limit the duration of an `async with` block, counting from when the block first calls the
-    yielded function. If the block is still running `timeout` seconds later, raise the exception
-    class `error`. A `timeout` of None means no limit.
+    """Yield a function that starts a timer of `timeout` seconds for the `async with` block. If the
+    timer expires before the block ends, raise an exception of the class `error`.
+
+    A `timeout` of None means no limit.
     """
     seconds = None if timeout is None else as_timeout(timeout)
     try:

@@ -70,7 +70,8 @@ def identity_of(text: str) -> TransactionId:
 
 
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
-    """Choose the group that decides the transaction.
+    """Return the primary group of a transaction: the Raft group that records whether the
+    transaction commits or aborts.
 
     It is a written group, which then does not have to lock its writes. Its reads are validated
     last, so the group with the most reads is chosen.

@@ -48,8 +48,8 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request to lock the keys that `part`, a transaction's operations in one group, has
-    read. Unlike `part`, the request does not require that their revisions are unchanged.
+    """Return a request to lock the keys that a transaction has read in one Raft group. `part` has
+    the transaction's operations in that group. The request does not check the keys' revisions.
 
     Locking then succeeds even if the values have changed. The key counts of its ranges are still
     validated.

@@ -64,7 +64,9 @@ async def global_read_lock(
 
 
 async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:
-    """Commit a command without effect in every group, and return the seconds that it took."""
+    """Measure commit latency: commit a no-op command in each of `groups` concurrently, and return
+    the seconds until all have finished.
+    """
     loop = asyncio.get_running_loop()
     started_at, calls = loop.time(), []
     for group in groups:

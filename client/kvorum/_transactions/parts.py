@@ -81,8 +81,10 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """Return the item that `key` will have after the uncommitted operation `write`, or None for a
-    delete. `present` is the key's current item. The result's revisions and version are 0.
+    """Predict the item that `key` will have once the operation `write` is committed. Return None if
+    `write` is a delete.
+
+    `present` is the key's current item. The revisions and the version of the result are 0.
     """
     match write:
         case Put():
@@ -94,8 +96,8 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """The record of one scan in a transaction: how much of the key range the application has read,
-    and how many keys were found in each group. The commit uses it to detect conflicts.
+    """The progress of one scan in a transaction, which the commit uses to detect conflicts. It
+    records the key range read so far and the number of keys found in each Raft group.
     """
 
     __slots__ = ("counts", "range", "range_end", "reverse", "start")
@@ -151,9 +153,8 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Check that a read from `group` that returned `revision` is consistent with the
-        transaction's earlier reads. The first read of a group sets its snapshot revision; return
-        whether `revision` equals that.
+        """Return whether a read from `group` at `revision` belongs to this transaction's snapshot.
+        The first read from each group sets the snapshot revision of that group.
 
         Two concurrent first reads can return different revisions; the later one is then retried.
         """
@@ -175,7 +176,8 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """Merge the buffered writes into the cluster's `pages`, up to `limit` items (0 for all).
+        """Yield the pages of a range scan with this transaction's uncommitted writes applied.
+        `pages` has the items read from the cluster. Stop after `limit` items; 0 means no limit.
 
         Writes made after the first page are not included. An item joins the read set only when the
         caller consumes it.
@@ -243,9 +245,11 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Merge `page`, the items that a scan read from the cluster, with `own`, the keys that the
-    transaction has written. Yield `(key, item)` in scan order; `item` is None for a key that is
-    only in `own`.
+    """Merge one page of a scan with the transaction's uncommitted keys, and yield `(key, item)` in
+    scan order.
+
+    `page` has the items read from the cluster. `own` has the keys that the transaction has written.
+    `item` is None for a key that is only in `own`.
 
     Merged keys are popped from the end of `own`.
     """

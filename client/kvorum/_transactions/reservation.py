@@ -42,9 +42,10 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction reads at least one key, and reads exactly the keys that were
-        reserved for reading. `parts` has its reads and writes for each group; the writes are
-        ignored.
+        """Return whether a transaction reads exactly the keys that this reservation holds for
+        reading. Return False if it reads no key.
+
+        `parts` has the transaction's reads and writes for each group. The writes are ignored.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)

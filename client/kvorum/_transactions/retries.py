@@ -53,8 +53,9 @@ class Retries:
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
-        """Wait before retrying a transaction that failed with `error`, either until its keys are
-        reserved or for a random delay. Return whether enough time remains for another attempt.
+        """Wait before retrying a transaction that failed with `error`. The wait lasts for a random
+        delay, or until the transaction's keys are reserved. Return whether there is time for
+        another attempt.
 
         `parts` is what the failed attempt has read and written, if it got as far as the commit.
         """

@@ -83,8 +83,11 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the final command of this three-phase commit: a commit if all groups confirmed the
-        second phase, or an abort if that phase never started. Otherwise return None.
+        """Return the command that ends this three-phase commit, or None if the client must send
+        none.
+
+        The command is a commit if all groups confirmed the pre-commit phase. It is an abort if that
+        phase never started. In all other cases, the result is None.
         """
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None

@@ -379,7 +379,9 @@ class Transaction:
                     raise
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
-        """Verify that all reads were current at one moment; raise `Conflict` or `Locked` if not."""
+        """Check that all values that this transaction has read were current at the same moment.
+        Raise `Conflict` or `Locked` if they were not.
+        """
         calls, seconds = [], max(0.0, deadline - asyncio.get_running_loop().time())
         for group, part in parts.items():
             query = Query()

@@ -69,7 +69,7 @@ class TlsFiles:
             raise TlsError("a TLS certificate requires its private key: give both files or neither")
 
     def paths(self) -> list[str]:
-        """Return the paths that are set."""
+        """Return the paths of the PEM files that are configured."""
         return [path for path in (self.ca, self.certificate, self.key) if path]
 
 
@@ -96,7 +96,7 @@ class Tls:
         warn: Callable[[str], object] = lambda _: None,
         check: Callable[[ssl.SSLContext, ssl.SSLContext], None] | None = None,
     ) -> None:
-        """Load the files, or raise TlsError.
+        """Load the TLS certificate, key and CA files, or raise TlsError.
 
         ``check`` receives the client and server contexts and raises TlsError to reject them.
         """
@@ -125,7 +125,7 @@ class Tls:
         raise TlsError(f"cannot use {files.certificate}: the TLS files keep changing; try again")
 
     def client(self) -> ssl.SSLContext:
-        """Return the client context, which verifies the host name."""
+        """Return the `SSLContext` for outgoing connections, which verifies the peer's host name."""
         self._reload_if_changed()
         return self._loaded.client
 
@@ -136,7 +136,7 @@ class Tls:
         return self._loaded.any_host
 
     def server(self) -> ssl.SSLContext:
-        """Return the server context.
+        """Return the `SSLContext` for accepting TLS connections.
 
         It verifies a client certificate if there is one. The listener decides whether one is
         required, so that it can send a readable error.

@@ -250,7 +250,9 @@ class BackupWriter:
         self._block(BlockKind.HEADER, 0, _encoded(header))
 
     def group(self, group: BackupGroup) -> None:
-        """Start a group; the following leases and items belong to it."""
+        """Start the section of the backup file for one Raft group. The leases and items that are
+        written next belong to that group.
+        """
         assert self.size_bytes, "the header comes first"
         self._counts.append(BackupCount(group=group.group))
         self._block(BlockKind.GROUP, 0, _encoded(group))

@@ -32,7 +32,9 @@ def tag_of(key: bytes) -> bytes:
 
 
 def token_of(key: bytes) -> int:
-    """Return the key's token: the 64-bit BLAKE2b hash of its tag, as a big-endian integer.
+    """Return the 64-bit hash (token) that assigns `key` to a partition.
+
+    It is the BLAKE2b hash of `tag_of(key)`, as a big-endian integer.
 
     >>> hex(token_of(b"greeting"))
     '0xd8041d017525074d'
@@ -49,7 +51,8 @@ class TokenRange:
 
     @classmethod
     def of_partition(cls, number: int, partitions: int) -> "TokenRange":
-        """Return the range of the zero-based partition `number`. The last includes the remainder.
+        """Return the range of key hashes that partition `number` owns, counting from 0. The hash
+        space is split into `partitions` equal ranges; the last one also gets the remainder.
 
         >>> [TokenRange.of_partition(number, 3).first >> 60 for number in range(3)]
         [0, 5, 10]

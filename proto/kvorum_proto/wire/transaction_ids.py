@@ -12,8 +12,8 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the ticket of a transaction: the first TICKET_BYTES bytes of its ID `number`. The
-    ticket identifies the transaction's reservation of keys.
+    """Return the first TICKET_BYTES bytes of the transaction ID `number`. This prefix, called the
+    ticket, identifies the keys that are reserved for the transaction.
     """
     return number[:TICKET_BYTES]
 

@@ -97,7 +97,7 @@ class AccountTable:
 
     @property
     def version(self) -> int:
-        """The log index of the last change."""
+        """The index of the Raft log entry that last changed the users, roles or auth state."""
         return self.state.version
 
     @property
@@ -269,7 +269,7 @@ class AccountTable:
         return self.roles[name]
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the tables are inconsistent."""
+        """Raise AssertionError if the users, roles and auth state are inconsistent."""
         numbers = [user.number for user in self.users.values()]
         assert len(set(numbers)) == len(numbers), "user numbers must be unique"
         assert max(numbers, default=0) <= self.state.last_number, "user numbers are never reused"

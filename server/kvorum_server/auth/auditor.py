@@ -51,7 +51,9 @@ class AuditRecord:
 
 
 class Auditor:
-    """Collects audit records until ``take`` is called. Writes under ``prefixes`` are audited."""
+    """Collects audit log records until `take` is called. Writes are audited if their keys start
+    with one of `prefixes`.
+    """
 
     def __init__(self, prefixes: Sequence[bytes], *, is_on: bool) -> None:
         self.is_on = is_on
@@ -60,7 +62,7 @@ class Auditor:
         self._dropped = 0
 
     def take(self) -> list[AuditRecord]:
-        """Return and clear the collected records."""
+        """Return the audit records collected since the last call, and clear the buffer."""
         acts, self._acts = self._acts, []
         if self._dropped:
             acts.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))

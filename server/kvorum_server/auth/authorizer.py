@@ -95,8 +95,8 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Clear the session fields of `submission` if its user is read-only and it has the
-        placeholder session id that such users get. Return whether the fields were cleared.
+        """Remove the session from a read-only user's command `submission`, and return whether it
+        was removed. Only the placeholder session id that read-only users get is removed.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.

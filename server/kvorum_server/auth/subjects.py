@@ -16,7 +16,8 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the (key, range_end) on which a user needs permission to access the given range.
+    """Return the `(key, range_end)` to check against a user's permissions when a request accesses
+    the given key range.
 
     For ordinary keys, this is the range itself. For the internal keys of one lock, queue or other
     coordination recipe, it is the recipe's name. For other internal keys, it is all keys.

@@ -63,7 +63,9 @@ def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
 
 
 def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
-    """Return the log time at which `token` expires. Raise InvalidToken if it is invalid."""
+    """Return when the login token `token` expires, in milliseconds on the cluster's clock. Raise
+    InvalidToken if the token is invalid.
+    """
     return _verify(accounts, token, log_time)[2]
 
 

@@ -108,8 +108,8 @@ class BackupService:
         )
 
     async def _open(self, asked: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Return the backup header and a snapshot of the Raft group that `asked` names, or an
-        error. Wait until that group has reached the requested revision.
+        """Prepare a backup of one Raft group: wait until the group reaches the revision in the
+        request `asked`. Return the backup header and a snapshot of the group, or an error.
         """
         if self._streams > self._config.backup_streams_max:
             return Error(

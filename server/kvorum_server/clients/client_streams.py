@@ -46,7 +46,9 @@ class TooManyStreams(Exception):
 
 
 class ClientStreams:
-    """The client streams of one node. ``hello`` returns the node's current hello."""
+    """The open streams between this node and its clients. The `hello` callback returns the node's
+    handshake message, which has the cluster id, the node's identity and the partition table.
+    """
 
     def __init__(
         self,
@@ -76,7 +78,7 @@ class ClientStreams:
         self._next_expiry = NEVER
 
     def __len__(self) -> int:
-        """Return the number of streams that have sent their hello."""
+        """Return the number of streams on which the client has sent its handshake message."""
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
@@ -115,8 +117,11 @@ class ClientStreams:
         self._next_expiry = min((end for end, _ in self._expiries.values()), default=NEVER)
 
     def greet(self, number: int, identity: Identity | None) -> None:
-        """Count stream `number` as a client of the user `identity`, once its handshake message has
-        arrived. Raise TooManyStreams if the node or that user has reached its connection limit.
+        """Count a new client stream against the connection limits of this node and of its user.
+        Raise TooManyStreams if either limit has been reached.
+
+        `number` identifies the stream, and `identity` is its user. Call this once the client's
+        handshake message has arrived.
         """
         limit = self.config.client_connections_max
         permissions = self.access.known_permissions(identity)
@@ -159,7 +164,9 @@ class ClientStreams:
         self.post(Disconnected(number))
 
     def check_hello(self, frame: ClientFrame | WatchFrame) -> None:
-        """Validate the hello in the first frame. Raise BadFrame if it is missing or invalid."""
+        """Validate the handshake message in `frame`, the first frame that a client sends on a
+        stream. Raise BadFrame if that message is missing or invalid.
+        """
         if not frame.HasField("hello"):
             raise BadFrame("the first frame of a stream must carry a hello (the handshake message)")
         if frame.hello.wire_version != WIRE_VERSION:
@@ -212,7 +219,7 @@ class ClientStream(QueuedStream[Item]):
 
     @property
     def is_greeted(self) -> bool:
-        """Whether the client has sent its hello."""
+        """Whether the client has sent its handshake message on this stream."""
         return self._sent_version is not None
 
     def revalidate(self) -> None:
@@ -239,7 +246,9 @@ class ClientStream(QueuedStream[Item]):
             self._streams.expire_at(self.number, end, self._check_token)
 
     def _ask_to_reconnect(self, reason: str) -> None:
-        """End the stream with a code that clients retry; the new stream is authenticated again."""
+        """End the stream with UNAVAILABLE, so that the client reconnects and is authenticated
+        again.
+        """
         self.identity = None
         self.dismissal = Error(code=UNAVAILABLE, message=reason)
         self.close()
@@ -282,7 +291,7 @@ class ClientStream(QueuedStream[Item]):
             self._streams.post(BackpressureOn(self.number))
 
     def written(self) -> None:
-        """Turn off backpressure, because the queued data has been written."""
+        """Turn off backpressure for this client, because its queued data has been sent."""
         if self._is_congested:
             self._is_congested = False
             self._streams.post(BackpressureOff(self.number))
