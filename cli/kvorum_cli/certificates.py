@@ -335,7 +335,11 @@ def _alternative_name(host: str) -> x509.GeneralName:
             "each host",
         )
     if f".{name}".endswith(NODE_SUFFIX):
-        raise Stop(Exit.USAGE, f"{host!r} is reserved for node names: choose another host")
+        raise Stop(
+            Exit.USAGE,
+            f"{host!r} is reserved for node names, as is the whole domain {NODE_SUFFIX}: choose "
+            "another host",
+        )
     return x509.DNSName(name)
 
 
@@ -458,7 +462,11 @@ def _target_files(directory: Path, stem: str, *, force: bool) -> Files:
 
 def _leaf_files(directory: Path, name: str, *, force: bool) -> Files:
     if name.lower() == CA_NAME:
-        raise Stop(Exit.USAGE, f"{name}.pem is the file of the CA: choose another name")
+        raise Stop(
+            Exit.USAGE,
+            f"{name}.pem is the file of the CA certificate and cannot be used for another one: "
+            "choose another name",
+        )
     return _target_files(directory, name, force=force)
 
 

@@ -134,7 +134,9 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
     first = as_key(start, "start") if start is not None else b""
     last = as_key(end, "end") if end is not None else TO_THE_END
     if end is not None and not last:
-        raise InvalidRequest("end is empty; leave it out to reach the end of the key space")
+        raise InvalidRequest(
+            "the range's end is empty; leave it out to reach the end of the key space"
+        )
     return first or FIRST_KEY, last
 
 
@@ -295,7 +297,10 @@ class Compare:
         return f"<Compare {self.message!s}>".replace("\n", " ")
 
     def __bool__(self) -> bool:
-        raise TypeError("a Compare is evaluated by the cluster: pass it in txn(when=[...])")
+        raise TypeError(
+            "a Compare has no truth value in Python, because it is evaluated by the cluster: "
+            "pass it in txn(when=[...])"
+        )
 
 
 class Field:

@@ -100,7 +100,7 @@ _ZONE_LENGTH_MAX = 150
 
 def _check_zone(text: str) -> None:
     if len(text) > _ZONE_LENGTH_MAX or not _ZONE.fullmatch(text):
-        raise ConfigError("it must be a DNS zone name, such as kvorum.internal")
+        raise ConfigError("the value must be a DNS zone name, such as kvorum.internal")
 
 
 _TEXT_CHECKS: Mapping[str, Callable[[str], object]] = {

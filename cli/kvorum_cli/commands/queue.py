@@ -47,7 +47,10 @@ def push(name: str, value: str | None, file: str | None) -> None:
     """
     content = read_value("VALUE", value, "--file", file)
     if content is None:
-        raise click.UsageError("the job is missing: give VALUE, '-' or --file")
+        raise click.UsageError(
+            "the job is missing: give its content as VALUE, with --file, or as '-' for standard "
+            "input"
+        )
     job = call(lambda client: client.queue(name_of(name)).put(content), name)
     if settings().json:
         write_json({"job": job})

@@ -148,6 +148,7 @@ def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo 
     matching = [one for one in found if one.id.startswith(beginning)]
     if len(matching) > 1:
         raise Stop(
-            Exit.USAGE, f"{len(matching)} transactions begin with {beginning}: give a longer prefix"
+            Exit.USAGE,
+            f"the ids of {len(matching)} transactions begin with {beginning}: give a longer prefix",
         )
     return matching[0] if matching else None

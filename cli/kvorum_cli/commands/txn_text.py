@@ -115,7 +115,8 @@ class Statement:
         """Raise a syntax error if any words remain."""
         if self.words:
             raise self.error(
-                f"{self.words[0].text!r} is not expected here; quote a key or value with spaces"
+                f"{self.words[0].text!r} is not expected here; quote a key or value that contains "
+                "spaces"
             )
 
 
@@ -176,7 +177,9 @@ def parse(text: str) -> Txn:
         else:
             _branch(draft, statement).append(_operation(statement))
     if len(open_txns) > 1:
-        raise TxnSyntaxError(last, f"the txn of line {open_txns[-1].line} has no 'end'")
+        raise TxnSyntaxError(
+            last, f"the txn that starts on line {open_txns[-1].line} has no 'end' line"
+        )
     return open_txns[0].finish()
 
 
@@ -268,7 +271,9 @@ def _condition(statement: Statement) -> Compare:
         statement.end()
         return version == 0 if name == "absent" else version > 0
     if name in _OPERATIONS:
-        raise statement.error(f"{name!r} is not a condition; add the line 'then' before it")
+        raise statement.error(
+            f"{name!r} is not a condition but an operation; add the line 'then' before it"
+        )
     if name not in _FIELDS:
         candidates = (*_FIELDS, "exists", "absent", *_HEADINGS)
         raise statement.error(

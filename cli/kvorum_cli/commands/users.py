@@ -417,7 +417,11 @@ async def _check_nodes(client: AsyncClient) -> None:
     members = [member for node in nodes for member in node.members if not member.expected]
     running = {node.name for node in nodes} | {one.name for one in members if one.connected}
     if missing := sorted({one.name for one in members} - running):
-        raise Stop(Exit.REFUSED, f"{missing[0]} cannot be reached: start it, or remove it")
+        raise Stop(
+            Exit.REFUSED,
+            f"{missing[0]} cannot be reached: start it, or remove it from the cluster, before you "
+            "enable auth",
+        )
 
 
 def _administrators(accounts: Accounts) -> list[str]:

@@ -221,8 +221,9 @@ class LocalCluster:
             if foreign:
                 raise Stop(
                     Exit.REFUSED,
-                    f"{directory} holds {', '.join(foreign)} but no {MANIFEST}: "
-                    "choose another --data, or move these away",
+                    f"{directory} holds {', '.join(foreign)} but no {MANIFEST}, so 'kvorum up' "
+                    "would reuse node directories that it does not know: choose another --data, "
+                    "or move these away",
                 )
         else:
             wanted.check(manifest, directory)

@@ -164,7 +164,9 @@ class _Backup:
             raise InvalidRequest(f"the cluster has no partition {min(unknown)}")
         groups = [group for group in table.groups if group not in self._without]
         if not groups:
-            raise InvalidRequest("all partitions are excluded, so there is nothing to save")
+            raise InvalidRequest(
+                "all partitions are excluded from the backup, so there is nothing to save"
+            )
         async with contextlib.AsyncExitStack() as stack:
             views = {one.start.group.group: one for one in await self._open_together(groups, stack)}
             self._begin(next(iter(views.values())).start.header)
@@ -247,7 +249,7 @@ class _Backup:
                     if time.monotonic() >= deadline:
                         if isinstance(error, WrongGroup):
                             raise Unavailable(
-                                f"partitions kept moving during the backup: {error}"
+                                f"partitions kept moving between nodes during the backup: {error}"
                             ) from None
                         raise
                     await asyncio.sleep(PAUSE_SECONDS)

@@ -69,7 +69,10 @@ class IdentityMethods(KeyValue):
             await caller.back_off(rounds, max(0.0, deadline - loop.time()))
             if loop.time() >= deadline:
                 reasons = "; ".join(f"{address} {broken}" for address, broken in failures.items())
-                raise Unavailable(f"no endpoint could serve whoami: {reasons}")
+                raise Unavailable(
+                    "no endpoint could serve whoami, the request for the client's user name and "
+                    f"permissions: {reasons}"
+                )
 
 
 def _identity_of(response: WhoAmIResponse) -> Identity:

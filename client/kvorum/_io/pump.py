@@ -290,7 +290,7 @@ class Pump(Generic[Frame]):
                 await stream.write(ClientFrame(hello=hello).SerializeToString())
                 first = self._frame.FromString(await stream.read())
             if not first.HasField("hello"):
-                raise ProtocolViolation("the first message was not a handshake")
+                raise ProtocolViolation("the node's first message was not a handshake")
             if problem := self._core.opened(link, first.hello, self.loop.time()):
                 reason = problem
                 return

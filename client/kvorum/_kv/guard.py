@@ -39,7 +39,8 @@ class LossGuard:
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
         if cancel and is_for_thread():
             raise InvalidRequest(
-                "cancel_on_loss can only cancel a task; in a thread, check 'lost' instead"
+                "cancel_on_loss can only cancel an asyncio task; in a thread, check the 'lost' "
+                "attribute instead"
             )
         self.lost = Loss()
         self._error = error

@@ -524,7 +524,10 @@ class KeyValue:
         """
         key, range_end = range_of(start, end, prefix)
         if limit < 0 or page_size < 1:
-            raise InvalidRequest("limit must be at least 0, page_size at least 1")
+            raise InvalidRequest(
+                f"limit must be at least 0 and page_size at least 1, but they are {limit} and "
+                f"{page_size}"
+            )
         query = Query()
         query.range.key, query.range.range_end = key, range_end
         query.range.limit = min(limit or page_size, page_size, UINT32_MAX)
@@ -654,7 +657,7 @@ class KeyValue:
         else:
             raise InvalidRequest("give either a key or a range, not both")
         if only not in (None, "put", "delete"):
-            raise InvalidRequest(f'only is {only!r}; it must be "put" or "delete"')
+            raise InvalidRequest(f'the argument "only" is {only!r}; it must be "put" or "delete"')
         request = WatchCreate(
             key=first,
             range_end=range_end,

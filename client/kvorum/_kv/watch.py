@@ -171,7 +171,7 @@ class Watch:
         if set(begins) != set(groups):
             raise InvalidRequest(
                 f"from_revision has revisions for groups {set(begins)}, but the watch covers "
-                f"groups {set(groups)}"
+                f"groups {set(groups)}; give one revision for each of these"
             )
         if min(begins.values()) < 1:
             raise InvalidRequest(f"from_revision is {given}; the first revision is 1")

@@ -186,7 +186,10 @@ class Lock:
         if hold is None or not (self._reentrant or hold in self._entered):
             return False
         if not hold.contender.is_held:
-            raise LockLost(f"{self._name} was lost since it was acquired; release it first")
+            raise LockLost(
+                f"{self._name} was lost since it was acquired; release it first, then acquire it "
+                "again"
+            )
         if self._reentrant:
             self._enter(hold)
         return self._reentrant

@@ -126,7 +126,8 @@ class Optimistic:
                 budget.record_failure(loop.time() - sent_at)
                 last = conflict
         raise Conflict(
-            f"other clients changed {self._key!r} during each of {self._attempts_max} attempts",
+            f"the update failed because other clients changed {self._key!r} during each of "
+            f"{self._attempts_max} attempts",
             last.current,
         )
 

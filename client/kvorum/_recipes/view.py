@@ -208,8 +208,8 @@ class View(Mapping[bytes, Item]):
             if isinstance(late, KvorumError):
                 raise
             raise DeadlineExceeded(
-                f"the view is at revision {self.revision} after {seconds:g} s; the last message "
-                f"from a node arrived {self.stale_for:.1f} s ago"
+                f"the view did not catch up in time: it is at revision {self.revision} after "
+                f"{seconds:g} s; the last message from a node arrived {self.stale_for:.1f} s ago"
             ) from None
 
     async def _reach(self, revision: int | None, seconds: float) -> None:
@@ -217,7 +217,10 @@ class View(Mapping[bytes, Item]):
         if revision is None:
             wanted = await self._watch._revisions(seconds)
         elif len(groups) > 1:
-            raise InvalidRequest("this cluster has several partitions; leave out the revision")
+            raise InvalidRequest(
+                "this cluster has several partitions, each with its own revisions, so one "
+                "revision is ambiguous; leave out the revision"
+            )
         else:
             wanted = dict.fromkeys(groups, revision)
         pause = 0.0
@@ -225,7 +228,7 @@ class View(Mapping[bytes, Item]):
             if self._error is not None:
                 raise self._error
             if self._is_closed:
-                raise ClientClosed("the view is closed and is no longer updated")
+                raise ClientClosed("the view is closed and is no longer updated; create a new one")
             await self._watch._locate()
             await asyncio.sleep(pause)
             pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)

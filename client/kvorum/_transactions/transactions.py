@@ -213,7 +213,7 @@ class Transaction:
         self._check_open()
         key, range_end = range_of(start, end, prefix)
         if limit < 0:
-            raise InvalidRequest("limit must be at least 0")
+            raise InvalidRequest(f"limit must be at least 0, not {limit}; 0 means no limit")
         query = Query()
         query.range.key, query.range.range_end, query.range.reverse = key, range_end, reverse
         query.range.limit = min(limit, PAGE_ITEMS) or PAGE_ITEMS

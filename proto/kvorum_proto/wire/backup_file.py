@@ -154,13 +154,21 @@ class ItemsBlock:
         payload, offset = self.payload, 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
-                raise CorruptBackup(self.name, self.offset + offset, "an item is truncated")
+                raise CorruptBackup(
+                    self.name,
+                    self.offset + offset,
+                    "an item is truncated: the key-value record extends past the end of its block",
+                )
             key_bytes, value_bytes, *numbers = ITEM_HEAD.unpack_from(payload, offset)
             key_start = offset + ITEM_HEAD.size
             value_start = key_start + key_bytes
             end = value_start + value_bytes
             if end > len(payload):
-                raise CorruptBackup(self.name, self.offset + offset, "an item is truncated")
+                raise CorruptBackup(
+                    self.name,
+                    self.offset + offset,
+                    "an item is truncated: the key-value record extends past the end of its block",
+                )
             yield BackupItem(payload[key_start:value_start], payload[value_start:end], *numbers)
             offset = end
         if offset != len(payload):
@@ -327,7 +335,9 @@ class BackupReader:
                     group = self._parsed(BackupGroup, payload, start)
                     if self._counts and group.group <= self._counts[-1].group:
                         raise self._corrupt(
-                            start, f"the block of group {group.group} is out of order"
+                            start,
+                            f"the block of group {group.group} is out of order: groups must "
+                            "appear in ascending order",
                         )
                     self._counts.append(BackupCount(group=group.group))
                     yield group
@@ -350,7 +360,10 @@ class BackupReader:
         if not preamble.startswith(MAGIC):
             raise NotABackup(self.name)
         if len(preamble) < PREAMBLE.size:
-            raise self._corrupt(len(preamble), "the file is truncated within its preamble")
+            raise self._corrupt(
+                len(preamble),
+                "the file is truncated within its preamble (the file signature and format number)",
+            )
         _, found = PREAMBLE.unpack(preamble)
         if found > FORMAT:
             raise NewerBackup(self.name, found)

@@ -463,7 +463,9 @@ async def _connect(
         raise (TlsNotSupported if clause == TLS_NOT_SUPPORTED else StreamBroken)(clause) from None
     if server_name == ANY_NODE and not names_in(transport.get_extra_info("peercert")).node:
         transport.abort()
-        raise StreamBroken("the certificate is not a node certificate")
+        raise StreamBroken(
+            "the server's certificate is not a node certificate: it contains no kvorum node name"
+        )
     return transport, protocol
 
 

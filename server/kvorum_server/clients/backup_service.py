@@ -123,7 +123,10 @@ class BackupService:
         while True:
             header, view = self._header(), self._view(asked.group)
             if header is None:
-                return Error(code=UNAVAILABLE, message="the cluster is not complete yet")
+                return Error(
+                    code=UNAVAILABLE,
+                    message="the cluster is not complete yet; start its other initial nodes",
+                )
             if view is None:
                 return Error(
                     code=WRONG_GROUP,

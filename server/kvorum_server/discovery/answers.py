@@ -142,7 +142,7 @@ def _parse(query: bytes) -> Message:
     except dns.exception.DNSException as error:
         raise MalformedQuery(str(error)) from None
     if message.flags & Flag.QR or len(message.question) != 1:
-        raise MalformedQuery("the message is not a query with exactly one question")
+        raise MalformedQuery("the DNS message is not a query with exactly one question")
     return message
 
 

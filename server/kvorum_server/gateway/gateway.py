@@ -151,7 +151,10 @@ class Gateway:
                 if method == SESSION:
                     return self._open_local_stream(token)
                 if method == WATCH:
-                    raise StreamBroken("a node relays only the watches that it cannot serve itself")
+                    raise StreamBroken(
+                        "this node cannot serve the watch now and cannot forward it to itself; "
+                        "another node must serve it"
+                    )
             return await self._dial_node(address, method, token=token)
 
         client = NodeClient(self._address, dial, identity, self._randomness)

@@ -324,8 +324,8 @@ class RowCheck:
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
                 raise InvalidRow(
-                    f"the event of revision {revision} is not stored at the position that it "
-                    "records"
+                    f"the event of revision {revision} is not stored at the position (chunk and "
+                    "offset) that its own header records"
                 )
             if revision <= meta.compacted_revision:
                 continue
@@ -390,7 +390,10 @@ class RowCheck:
             )
         current = self._engine.get(self._current_prefix + escaped)
         if current is None or VERSION.unpack_from(current)[3] != lease:
-            raise InvalidRow(f"lease {lease} lists a key that is not attached to it")
+            raise InvalidRow(
+                f"lease {lease} lists a key that is not attached to it: the key is missing or has "
+                "a different lease"
+            )
 
     def _prepared(self, rest: bytes, row: bytes) -> None:
         (since,) = PREPARED_ROW.unpack_from(row)
@@ -433,8 +436,8 @@ class RowCheck:
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                f"the request id was stored at log time {period}, but the state is only at log "
-                f"time {self._meta_row().stamp}"
+                "the request id has a timestamp in the future: it was stored at log time "
+                f"{period}, but the state is only at log time {self._meta_row().stamp}"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 

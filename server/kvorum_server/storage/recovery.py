@@ -181,7 +181,12 @@ class LogReader:
         with ExitStack() as opened:
             for expected, number in enumerate(numbers, numbers[0] if numbers else 1):
                 if number != expected:
-                    raise WalDamage(segment_name(expected), 0, "the segment is missing")
+                    raise WalDamage(
+                        segment_name(expected),
+                        0,
+                        "the segment is missing: this log file does not exist, but the rest of "
+                        "the log requires it",
+                    )
                 file = disk.open(segment_name(number))
                 opened.callback(file.close)
                 files.append(SegmentFile(number, file, file.size()))
@@ -189,7 +194,12 @@ class LogReader:
                 advanced(len(files), len(numbers))
             missing = missing_after(disk, numbers, self.state.boot)
             if missing is not None:
-                raise WalDamage(segment_name(missing), 0, "the segment is missing")
+                raise WalDamage(
+                    segment_name(missing),
+                    0,
+                    "the segment is missing: this log file does not exist, but the rest of the "
+                    "log requires it",
+                )
             self._check_claims()
             opened.pop_all()
         return files

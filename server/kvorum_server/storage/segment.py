@@ -234,6 +234,8 @@ def start_frames(previous_end: int, state: LogState) -> list[Frame]:
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
     """Decode the output of :func:`start_frames`. Raise CorruptRecord if it is invalid."""
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
-        raise CorruptRecord("the segment lacks its start record")
+        raise CorruptRecord(
+            "the log segment lacks its start record, which must be the first record in the file"
+        )
     (previous_end,) = _START.unpack(frames[0][3])
     return previous_end, LogState.from_frames(frames[1:])

@@ -144,7 +144,8 @@ def test_entry_point_exits_with_command_code(monkeypatch: pytest.MonkeyPatch) ->
         ("elect scheduler --observe --again",
          "elect: --observe cannot be used with COMMAND, --value or --again"),
         ("queue pus mail x", "queue: unknown command 'pus'; did you mean 'push'?"),
-        ("queue push mail", "queue push: the job is missing: give VALUE, '-' or --file"),
+        ("queue push mail", "queue push: the job is missing: give its content as VALUE, "
+         "with --file, or as '-' for standard input"),
         ("lease revoke x", "lease revoke: invalid value for 'LEASE': 'x' is not an integer"),
         ("lease renew", "lease: unknown command 'renew'; did you mean 'revoke'?"),
         ("counter add stock -3", "counter add: no such option '-3'; "

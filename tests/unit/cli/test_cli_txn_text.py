@@ -117,7 +117,7 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         "it may have at most 100000 lines"
 )),
         ("then\n put a 1" + " 1" * 1_000_000, 2, "'1' is not expected here; quote a key or value "
-         "with spaces"),
+         "that contains spaces"),
         ("wehn\n", 1, "'wehn' appears before the first heading; begin with 'when' or 'then'; "
          "did you mean 'when'?"),
         ("then\n\n putt a 1", 3, "'putt' is not an operation; use one of put, get, delete, scan, "
@@ -129,7 +129,8 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("when\n version a = x", 2, "the number is 'x'; it must be an integer"),
         ("when\n value a", 2, "the relation is missing at the end of the line"),
         ("then\n put a", 2, "the value is missing at the end of the line"),
-        ("then\n put a b c", 2, "'c' is not expected here; quote a key or value with spaces"),
+        ("then\n put a b c", 2, "'c' is not expected here; quote a key or value that "
+         "contains spaces"),
         ("then\n delete prefix", 2, "the prefix is missing at the end of the line"),
         ("then\n scan a", 2, "scan must be followed by 'prefix ...' or 'from ... to ...'"),
         ("then\n scan prefix a limit -1", 2, "the limit is -1; it must be from 1 to 4294967295"),
@@ -142,10 +143,10 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("then\nthen", 2, "'then' appears twice in this txn"),
         ("then\n get a\nwhen", 3, "'when' must come before 'then' and 'else'"),
         ("then\n get a\nend", 3, "'end' has no matching 'txn' line"),
-        ("then\n txn\n then\n  get a", 4, "the txn of line 2 has no 'end'"),
+        ("then\n txn\n then\n  get a", 4, "the txn that starts on line 2 has no 'end' line"),
         ("then\n txn\n end", 2, "the txn does nothing: put operations under 'then'"),
         ("when\n exists a\n put a 1", 3,
-         "'put' is not a condition; add the line 'then' before it"),
+         "'put' is not a condition but an operation; add the line 'then' before it"),
     ],
 )  # fmt: skip
 def test_syntax_error_reports_line_number(text: str, line: int, message: str) -> None:

@@ -252,7 +252,7 @@ async def test_owner_is_current_thread_or_task(door: BlockingDoor) -> None:
 
 
 def test_blocking_lock_rejects_cancel_on_loss(client: Client) -> None:
-    with pytest.raises(InvalidRequest, match="check 'lost'"):
+    with pytest.raises(InvalidRequest, match="check the 'lost' attribute"):
         client.lock("nightly", cancel_on_loss=True)
     assert not client.lock("nightly").held
 

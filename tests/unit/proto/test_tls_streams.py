@@ -156,7 +156,9 @@ async def test_server_certificate_must_match_server_name(loop: str, authority: A
         await (await dial(named, "Test/Echo", tls=tls)).close()
     async with serving(authority.server("127.0.0.1")) as (address, _):
         await (await dial(address, "Test/Echo", tls=tls)).close()
-        with pytest.raises(StreamBroken, match=r"^the certificate is not a node certificate$"):
+        with pytest.raises(
+            StreamBroken, match=r"^the server's certificate is not a node certificate:"
+        ):
             await dial(address, "Test/Echo", tls=tls, server_name=ANY_NODE)
 
 

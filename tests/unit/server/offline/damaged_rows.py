@@ -208,7 +208,7 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (phase_of_nothing, "is not prepared"),
     (decided_in_the_future, "decided at log time 1099511627776"),
     (decided_to_wait, "invalid outcome (0)"),
-    (request_of_the_future, "request id was stored at log time 1099511627776"),
+    (request_of_the_future, "it was stored at log time 1099511627776"),
     (request_without_an_answer, "does not parse as a Result"),
     (state_ahead_of_the_log, "the log requires an entry from"),
     (state_of_another_term, "was applied with term 2"),

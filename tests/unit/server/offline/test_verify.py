@@ -214,7 +214,9 @@ def test_a_missing_segment_is_named(tmp_path: Path) -> None:
     missing.unlink()
     finding = only_finding(checked(tmp_path))
     assert (finding.file, finding.offset) == (f"log/{missing.name}", 0)
-    assert finding.message == "the segment is missing"
+    assert finding.message == (
+        "the segment is missing: this log file does not exist, but the rest of the log requires it"
+    )
 
 
 def test_entries_that_do_not_parse_or_go_back_in_time_are_found(tmp_path: Path) -> None:
