@@ -133,7 +133,7 @@ class Relay:
         self.set_result(None)
 
     def take(self) -> list[WatchEvent]:
-        """Return the next received events, or none. Raise the error that has ended the watch."""
+        """Remove and return the next received events, if any. Raise the error of a failed watch."""
         self._is_woken = False
         reader, events = self._reader, list[WatchEvent]()
         floor = reader.size_bytes - RELAYED_BATCH_BYTES

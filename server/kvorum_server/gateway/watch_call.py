@@ -24,7 +24,10 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _encode_resume(group: int, revision: int) -> bytes:
-    """Return one entry of ``Changes.resume``. Concatenated messages parse as one message."""
+    """Encode a ``Changes`` message that holds only the resume revision of `group`.
+
+    Such messages can be concatenated, because protobuf parses the result as one message.
+    """
     return api.Changes(resume={group: revision}).SerializeToString()
 
 
