@@ -24,7 +24,7 @@ from kvorum_proto.peer_pb2 import PeerFrame, PeerHello
 from kvorum_proto.wire import grpc_stream, stream
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients import health_service, reflection_service
-from kvorum_server.transport.call_guard import TAKES, Anybody
+from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from tests.kit.grpcurl import call_by_reflection
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
@@ -79,9 +79,9 @@ def tokens(guarded: GuardedCluster) -> dict[str, str]:
 
 def expected(taken: object, user: str) -> str:
     """Return the status that `user` gets from a method that requires `taken`; empty if allowed."""
-    if taken is Anybody.WITH_NODE_CERTIFICATE:
+    if taken is NoLogin.NODE_CERTIFICATE:
         return "UNAUTHENTICATED"
-    if taken is Anybody.AT_ALL:
+    if taken is NoLogin.PUBLIC:
         return ""
     if not user:
         return "UNAUTHENTICATED"
@@ -109,7 +109,7 @@ async def test_each_method_enforces_its_permission(
         status = broken.status
     finally:
         await opened.close()
-    assert status == expected(TAKES[method], user)
+    assert status == expected(REQUIREMENTS[method], user)
 
 
 async def test_grpc_rejection_has_its_reason_regardless_of_timing(
@@ -133,7 +133,7 @@ def test_every_row_of_the_access_table_is_covered() -> None:
     services = {
         f"{name}/*" for name in ("Store", health_service.SERVICE, *reflection_service.SERVICES)
     }
-    assert set(TAKES) == {*REQUESTS, *services, *PATHS}
+    assert set(REQUIREMENTS) == {*REQUESTS, *services, *PATHS}
 
 
 # --- HTTP ---
@@ -162,7 +162,7 @@ def test_each_http_path_enforces_its_permission(
     path: str, user: str, guarded: GuardedCluster, tokens: dict[str, str]
 ) -> None:
     codes = {"": 200, "UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403}
-    wanted = codes[expected(TAKES[path], user)]
+    wanted = codes[expected(REQUIREMENTS[path], user)]
     if path == "/api/keys" and user not in ("", "backup", "root"):
         wanted = 403  # open to any user, but these have no read permission
     status, text, _ = fetch(guarded, path, Authorization=f"Bearer {tokens[user]}")

@@ -60,7 +60,7 @@ class BackupService:
     async def serve(self, request: bytes, context: ServicerContext) -> None:
         """Handle ``Cluster.Backup``: stream the backup of one group to the client."""
         try:
-            asked = BackupRequest.FromString(request)
+            parsed = BackupRequest.FromString(request)
         except DecodeError as error:
             await context.abort(
                 Status.INVALID_ARGUMENT,
@@ -68,7 +68,7 @@ class BackupService:
             )
         self._streams += 1
         try:
-            await self._stream(asked, context)
+            await self._stream(parsed, context)
         except StreamBroken:
             return
         except TimeoutError:
@@ -81,8 +81,8 @@ class BackupService:
         finally:
             self._streams -= 1
 
-    async def _stream(self, asked: BackupRequest, context: ServicerContext) -> None:
-        opened = await self._open(asked)
+    async def _stream(self, parsed: BackupRequest, context: ServicerContext) -> None:
+        opened = await self._open(parsed)
         if isinstance(opened, Error):
             await self._write(context, BackupChunk(error=opened))
             return
@@ -99,7 +99,7 @@ class BackupService:
                 chunk = BackupChunk(items=part.payload, count=part.count, checksum=digest)
                 await self._write(context, chunk)
         await self._write(context, BackupChunk(last=True))
-        self._complete(asked.group)
+        self._complete(parsed.group)
 
     def _slices(self, encoded: Iterator[bytes]) -> Iterator[Slice]:
         config = self._config
@@ -107,9 +107,9 @@ class BackupService:
             encoded, rows_max=config.backup_slice_rows, bytes_max=config.snapshot_chunk_bytes
         )
 
-    async def _open(self, asked: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
+    async def _open(self, parsed: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
         """Prepare a backup of one Raft group: wait until the group reaches the revision in the
-        request `asked`. Return the backup header and a snapshot of the group, or an error.
+        request `parsed`. Return the backup header and a snapshot of the group, or an error.
         """
         if self._streams > self._config.backup_streams_max:
             return Error(
@@ -121,7 +121,7 @@ class BackupService:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._timeout_seconds
         while True:
-            header, view = self._header(), self._view(asked.group)
+            header, view = self._header(), self._view(parsed.group)
             if header is None:
                 return Error(
                     code=UNAVAILABLE,
@@ -130,16 +130,16 @@ class BackupService:
             if view is None:
                 return Error(
                     code=WRONG_GROUP,
-                    message=f"this node holds no items of group {asked.group}; ask another node",
+                    message=f"this node holds no items of group {parsed.group}; ask another node",
                 )
-            if view.saved.revision >= asked.revision_min:
+            if view.saved.revision >= parsed.revision_min:
                 return header, view
             view.close()
             if loop.time() >= deadline:
                 return Error(
                     code=UNAVAILABLE,
                     message=f"this node is at revision {view.saved.revision} and has not reached "
-                    f"{asked.revision_min}; ask another node",
+                    f"{parsed.revision_min}; ask another node",
                 )
             await asyncio.sleep(self._config.tick_ms / 1000)
 

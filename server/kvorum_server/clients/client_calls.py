@@ -48,8 +48,8 @@ class ClientCalls:
                 await _reject(error, context)
             if not isinstance(error, StreamBroken):
                 self._fail(error)
-        if stream.dismissal is not None:
-            await context.abort(status_of(stream.dismissal), stream.dismissal.message)
+        if stream.auth_error is not None:
+            await context.abort(status_of(stream.auth_error), stream.auth_error.message)
 
     async def execute(self, request: bytes, context: ServicerContext) -> bytes:
         """Handle ``KV.Execute``: return one frame with all replies to one request frame."""
@@ -65,8 +65,8 @@ class ClientCalls:
                 stream.written()
                 replies += gathered
                 missing -= sum(len(reply.ids) for reply in gathered)
-            if missing and stream.dismissal is not None:
-                await context.abort(Status.UNAVAILABLE, stream.dismissal.message)
+            if missing and stream.auth_error is not None:
+                await context.abort(Status.UNAVAILABLE, stream.auth_error.message)
             if missing or size > stream.bytes_max:
                 await context.abort(
                     Status.RESOURCE_EXHAUSTED,

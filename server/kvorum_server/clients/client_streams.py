@@ -195,8 +195,8 @@ class ClientStream(QueuedStream[Item]):
         "_is_congested",
         "_sent_version",
         "_streams",
+        "auth_error",
         "bytes_max",
-        "dismissal",
         "identity",
         "number",
     )
@@ -207,7 +207,7 @@ class ClientStream(QueuedStream[Item]):
         self._caller = caller
         self.identity: Identity | None = None
         """The user at the time of the hello; None if auth was disabled then."""
-        self.dismissal: Error | None = None
+        self.auth_error: Error | None = None
         """The error with which the node ended the stream because its authentication became invalid.
         """
         self.bytes_max = streams.config.client_outbox_bytes_max
@@ -228,14 +228,14 @@ class ClientStream(QueuedStream[Item]):
             return
         if self.identity is not None:
             self._check_token()
-        refusal = self._streams.access.check_capability(self.identity, None)
-        if refusal is None or refusal.code != UNAUTHENTICATED or self.dismissal is not None:
+        rejection = self._streams.access.check_capability(self.identity, None)
+        if rejection is None or rejection.code != UNAUTHENTICATED or self.auth_error is not None:
             return
         if self.identity is None:
             # The client may have a password that it has not sent, so its certificate is no proof.
             self._ask_to_reconnect("auth was enabled; connect again")
         else:
-            self.dismissal = refusal
+            self.auth_error = rejection
             self.close()
 
     def _check_token(self) -> None:
@@ -250,7 +250,7 @@ class ClientStream(QueuedStream[Item]):
         again.
         """
         self.identity = None
-        self.dismissal = Error(code=UNAVAILABLE, message=reason)
+        self.auth_error = Error(code=UNAVAILABLE, message=reason)
         self.close()
 
     def greet(self, frame: ClientFrame | WatchFrame) -> None:
@@ -266,9 +266,9 @@ class ClientStream(QueuedStream[Item]):
         elif found is not None:
             self.identity = found
             self._check_token()
-        self.nudge()
+        self.request_write()
 
-    def news(self) -> ServerHello | None:
+    def take_changed_hello(self) -> ServerHello | None:
         """Return a message with the cluster id, node identity and partition table, or None if the
         client has already been sent this version of the table.
         """
@@ -284,7 +284,7 @@ class ClientStream(QueuedStream[Item]):
         own.principal = identity.number
         return own
 
-    def note_backlog(self, bytes_max: int) -> None:
+    def check_backlog(self, bytes_max: int) -> None:
         """Turn on backpressure for this client if more than `bytes_max` bytes are queued."""
         if self.waiting_bytes > bytes_max and not self._is_congested:
             self._is_congested = True

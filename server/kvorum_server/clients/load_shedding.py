@@ -99,7 +99,7 @@ class FairShareLimiter:
             and total.size_bytes + size_bytes <= 2 * self._bytes_max
         )
 
-    def give_back(self, connection: Connection, requests: int) -> None:
+    def release(self, connection: Connection, requests: int) -> None:
         """Stop counting `requests` answered requests of `connection` as in flight. Do nothing if
         :meth:`forget` has already released all requests of that connection.
         """
@@ -129,7 +129,7 @@ class FairShareLimiter:
             )
             self._rejected = InFlight()
 
-    def send_away(self, requests: int, size_bytes: int) -> int:
+    def reject(self, requests: int, size_bytes: int) -> int:
         """Record that requests were rejected because of overload. Return how many milliseconds
         their client should wait before it retries. `requests` is their number and `size_bytes`
         their total size.

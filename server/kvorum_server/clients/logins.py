@@ -26,7 +26,7 @@ from kvorum_proto.wire.stream import WRONG_PASSWORD
 from kvorum_server.auth.attempts import Attempts, source_of
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.multigroup.access import RESCUE_ROLE, Access
-from kvorum_server.transport.call_guard import Note, status_of
+from kvorum_server.transport.call_guard import AuditWriter, status_of
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
@@ -40,7 +40,7 @@ Attempt: TypeAlias = tuple[str, bytes, bytes]
 """The user name, the stored hash of its password, and a keyed digest of the given password."""
 
 
-class LoginRefused(Exception):
+class LoginRejected(Exception):
     """A login was rejected. ``status`` is the gRPC status code to return."""
 
     def __init__(self, status: Status, reason: str) -> None:
@@ -56,9 +56,9 @@ class LoginRefused(Exception):
 class Logins:
     """Verifies passwords and issues tokens. Runs on the node's event loop."""
 
-    def __init__(self, access: Access, note: Note) -> None:
+    def __init__(self, access: Access, write_audit: AuditWriter) -> None:
         self._access = access
-        self._note = note
+        self._write_audit = write_audit
         self._attempts = Attempts()
         self._checking = asyncio.Lock()
         self._waiting = 0
@@ -72,38 +72,38 @@ class Logins:
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
         """Handle ``Auth.Login``."""
         try:
-            asked = LoginRequest.FromString(request)
+            parsed = LoginRequest.FromString(request)
         except DecodeError:
             await context.abort(
                 Status.INVALID_ARGUMENT, "the request is not a valid LoginRequest message"
             )
         try:
-            token = self.issue(await self.check(asked.user, asked.password, context.caller))
-        except LoginRefused as refusal:
-            await context.abort(refusal.status, str(refusal))
+            token = self.issue(await self.check(parsed.user, parsed.password, context.caller))
+        except LoginRejected as rejection:
+            await context.abort(rejection.status, str(rejection))
         return LoginResponse(token=token, seconds=TOKEN_SECONDS).SerializeToString()
 
     async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
         """Handle ``Auth.WhoAmI``."""
         try:
-            asked = WhoAmIRequest.FromString(request)
+            parsed = WhoAmIRequest.FromString(request)
         except DecodeError:
             await context.abort(
                 Status.INVALID_ARGUMENT, "the request is not a valid WhoAmIRequest message"
             )
         enabled, caller = self._access.is_enforced, context.caller
         try:
-            name, method = self._user_of(caller) if enabled else await self._preview(asked, caller)
-        except LoginRefused as refusal:
-            user = asked.login.user or caller.names.user
-            self._audit(user, caller, "refused", str(refusal), act="whoami")
-            await context.abort(refusal.status, str(refusal))
+            name, method = self._user_of(caller) if enabled else await self._preview(parsed, caller)
+        except LoginRejected as rejection:
+            user = parsed.login.user or caller.names.user
+            self._audit(user, caller, "refused", str(rejection), act="whoami")
+            await context.abort(rejection.status, str(rejection))
         roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
         return response.SerializeToString()
 
     def _user_of(self, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the caller's user and how it was proved. Raise LoginRefused for a bad token."""
+        """Return the caller's user and how it was proved. Raise LoginRejected for a bad token."""
         identity = self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and not caller.token:
             return "", ""
@@ -113,9 +113,9 @@ class Logins:
             else self._access.check_capability(identity, None)
         )
         if error is not None:
-            raise LoginRefused(status_of(error), error.message)
+            raise LoginRejected(status_of(error), error.message)
         if not isinstance(identity, Identity):
-            raise LoginRefused(
+            raise LoginRejected(
                 Status.UNAVAILABLE,
                 "this node's copy of the user accounts is missing or stale; try again",
             )
@@ -123,13 +123,13 @@ class Logins:
             return identity.name, "token"
         return identity.name, "password" if identity.password_version else "certificate"
 
-    async def _preview(self, asked: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
+    async def _preview(self, parsed: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
         """Return the user that the caller would be authenticated as if auth were enabled, and the
         login method.
         """
-        if asked.HasField("login"):
+        if parsed.HasField("login"):
             _check_encrypted(caller)
-            identity = await self._verify(asked.login.user, asked.login.password, caller.host)
+            identity = await self._verify(parsed.login.user, parsed.login.password, caller.host)
             return identity.name, "password"
         name = caller.names.user
         # A token takes precedence over the certificate, and none survives enabling auth.
@@ -137,7 +137,7 @@ class Logins:
         return (name, "certificate") if is_proved else ("", "")
 
     def issue(self, identity: Identity) -> str:
-        """Return a token for a verified user. Raise LoginRefused if there is no signing key.
+        """Return a token for a verified user. Raise LoginRejected if there is no signing key.
 
         The key is checked again here because it may have been replaced during the password check,
         for example after a cluster recovery.
@@ -147,7 +147,7 @@ class Logins:
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
         """Verify the `password` of the user `name`, and return a copy of `caller` with a new token.
-        Raise LoginRefused on failure. If auth is disabled, return `caller` unchanged.
+        Raise LoginRejected on failure. If auth is disabled, return `caller` unchanged.
         """
         if not self._access.is_enforced:
             return caller
@@ -156,11 +156,11 @@ class Logins:
         )
 
     async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        """Verify a password, audit the attempt, and return the user. Raise LoginRefused."""
+        """Verify a password, audit the attempt, and return the user. Raise LoginRejected."""
         try:
             identity = await self._check(name, password, caller)
-        except LoginRefused as refusal:
-            self._audit(name, caller, "refused", str(refusal))
+        except LoginRejected as rejection:
+            self._audit(name, caller, "refused", str(rejection))
             raise
         self._audit(name, caller, "done")
         return identity
@@ -168,7 +168,7 @@ class Logins:
     def _audit(
         self, name: str, caller: RemoteCaller, outcome: str, reason: str = "", act: str = "login"
     ) -> None:
-        self._note(
+        self._write_audit(
             user=shorten(name),
             address=caller.address,
             act=act,
@@ -179,7 +179,7 @@ class Logins:
 
     async def _check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
         if not self._access.is_enforced:
-            raise LoginRefused(
+            raise LoginRejected(
                 Status.FAILED_PRECONDITION,
                 "auth is not enabled in this cluster: no login is needed",
             )
@@ -189,14 +189,14 @@ class Logins:
 
     def _check_key(self) -> None:
         if not self._access.can_issue:
-            raise LoginRefused(
+            raise LoginRejected(
                 Status.UNAVAILABLE,
                 "the cluster has not created its token signing key yet, which requires a leader "
                 "of group 0; try again",
             )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
-        """Return the user who has this password. Raise LoginRefused.
+        """Return the user who has this password. Raise LoginRejected.
 
         The attempts of one source are decided in order, and the delay is checked before the cache.
         Otherwise a guess that matches a cached password would bypass the delay.
@@ -205,10 +205,10 @@ class Logins:
         user, source = self._access.user(name), source_of(host)
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
         attempt = name, b"" if user is None else user.password.hash, digest
-        is_right = None if source in self._latest else self._known.get(attempt)
-        if is_right is None:
+        is_correct = None if source in self._latest else self._known.get(attempt)
+        if is_correct is None:
             if self._waiting >= WAITING_MAX:
-                raise LoginRefused(
+                raise LoginRejected(
                     Status.RESOURCE_EXHAUSTED, "too many concurrent logins; try again"
                 )
             previous = self._latest.get(source)
@@ -217,14 +217,14 @@ class Logins:
             self._waiting += 1
             task.add_done_callback(partial(self._decided, source))
             # A wrong password counts even if the caller disconnects before the response.
-            is_right = await asyncio.shield(task)
-        if user is None or not is_right:
-            raise LoginRefused(Status.UNAUTHENTICATED, WRONG_PASSWORD)
+            is_correct = await asyncio.shield(task)
+        if user is None or not is_correct:
+            raise LoginRejected(Status.UNAUTHENTICATED, WRONG_PASSWORD)
         return Identity(user.number, user.name, user.password_version)
 
     def _check_delay(self, host: str) -> None:
         if pause := self._attempts.wait_seconds(host, time.monotonic()):
-            raise LoginRefused(
+            raise LoginRejected(
                 Status.RESOURCE_EXHAUSTED,
                 f"too many wrong passwords from {host}; try again in {math.ceil(pause)} s",
             )
@@ -250,12 +250,12 @@ class Logins:
         async with self._checking:
             if attempt in self._known:  # another source has just sent the same password
                 return self._known[attempt]
-            self._known[attempt] = is_right = await self._is_right(user, password)
-        if not is_right:
+            self._known[attempt] = is_correct = await self._check_password(user, password)
+        if not is_correct:
             self._attempts.failed(host, time.monotonic())
         while len(self._known) > REMEMBERED_MAX:
             self._known.popitem(last=False)
-        return is_right
+        return is_correct
 
     def _decided(self, source: str, task: "asyncio.Task[bool]") -> None:
         self._waiting -= 1
@@ -264,7 +264,7 @@ class Logins:
         if not task.cancelled():
             task.exception()  # the caller may have disconnected
 
-    async def _is_right(self, user: User | None, password: str) -> bool:
+    async def _check_password(self, user: User | None, password: str) -> bool:
         """Check a password. An unknown user takes equally long, so timing does not reveal names."""
         if len(password) > PASSWORD_BYTES_MAX:
             return False
@@ -277,7 +277,7 @@ class Logins:
 
 def _check_encrypted(caller: RemoteCaller) -> None:
     if not (caller.is_encrypted or caller.is_local):
-        raise LoginRefused(
+        raise LoginRejected(
             Status.FAILED_PRECONDITION,
             "a password must not be sent unencrypted: connect with TLS",
         )

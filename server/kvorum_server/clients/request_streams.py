@@ -75,12 +75,12 @@ class RequestStream(ClientStream[Reply]):
             self.is_cut_off = True
             self.close()
         else:
-            self.note_backlog(self.bytes_max // CONGESTED_PART)
+            self.check_backlog(self.bytes_max // CONGESTED_PART)
         if self._is_half_closed:
             self._close_when_answered()
 
     def _close_when_answered(self) -> None:
-        if not self._sessions.owes(self.number):
+        if not self._sessions.unanswered_count(self.number):
             self.close()
 
     def frames(self) -> list[bytes]:
@@ -91,7 +91,7 @@ class RequestStream(ClientStream[Reply]):
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX
         replies = self.take()
-        hello = self.news()
+        hello = self.take_changed_hello()
         frames = [] if hello is None else [ServerFrame(hello=hello).SerializeToString()]
         if replies:
             frames += map(self.frame, [replies] if fits else _in_frames(replies))
@@ -169,13 +169,13 @@ class RequestStreams:
         """The number of unanswered requests."""
         return self._shares.requests
 
-    def owes(self, number: int) -> int:
+    def unanswered_count(self, number: int) -> int:
         """Return the number of unanswered requests of stream `number`."""
         return self._shares.held(number)
 
     def deliver(self, reply: Reply) -> None:
         """Queue a reply on its stream, or drop it if the stream is closed."""
-        self._shares.give_back(reply.connection, len(reply.ids))
+        self._shares.release(reply.connection, len(reply.ids))
         self.answered += len(reply.ids)
         stream = self._open.get(reply.connection)
         if stream is not None:
@@ -191,7 +191,7 @@ class RequestStreams:
         """
         for stream in self._open.values():
             if stream.is_greeted:
-                stream.nudge()
+                stream.request_write()
 
     def revalidate(self) -> None:
         """Revalidate the user of every stream after the accounts have changed."""
@@ -270,7 +270,7 @@ class RequestStreams:
     def _reject_busy(
         self, stream: RequestStream, group: int, ids: tuple[int, ...], each_bytes: int
     ) -> None:
-        pause_ms = self._shares.send_away(len(ids), len(ids) * each_bytes)
+        pause_ms = self._shares.reject(len(ids), len(ids) * each_bytes)
         results = [busy_result(pause_ms)] * len(ids)
         stream.answer(Reply(stream.number, group, list(ids), results, 0, 0, 0))
 

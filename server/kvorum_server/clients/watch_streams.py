@@ -79,7 +79,7 @@ class WatchStream(ClientStream[Watched]):
         since it was last sent, the first frame includes it.
         """
         waiting, first = self.take(), EncodedWatchedFrame()
-        if (hello := self.news()) is not None:
+        if (hello := self.take_changed_hello()) is not None:
             first.hello.CopyFrom(hello)
         return frames_of(waiting, first)
 
@@ -145,7 +145,7 @@ class WatchStreams:
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
             part = self._streams.config.replies_bytes_max // len(self._open)
-            stream.note_backlog(min(stream.bytes_max // CONGESTED_PART, part))
+            stream.check_backlog(min(stream.bytes_max // CONGESTED_PART, part))
         elif (deliver := self._subscribers.get(watched.connection)) is not None:
             deliver(watched)
 

@@ -162,7 +162,7 @@ class Gateway:
 
     def _open_local_stream(self, token: str) -> LocalStream:
         caller = dataclasses.replace(self._own_caller, token=token)
-        if error := self._guard.refuse(SESSION, caller):
+        if error := self._guard.authorize(SESSION, caller):
             raise StreamBroken(error.message)
         return LocalStream(self._node.sessions.open(caller))
 
@@ -237,7 +237,7 @@ class Gateway:
 
     def _check_credentials(self) -> None:
         for (method, caller, is_anonymous), contexts in list(self._streaming.items()):
-            error = self._guard.refuse(f"Store/{method}", caller)
+            error = self._guard.authorize(f"Store/{method}", caller)
             if error is None and is_anonymous and self._guard.identity(caller) is not None:
                 error = Error(
                     code=UNAVAILABLE,

@@ -48,7 +48,7 @@ class StreamLimit:
         try:
             yield
         finally:
-            self._shares.give_back(connection, count)
+            self._shares.release(connection, count)
             self._by_user[user] -= count
             if not self._by_user[user]:
                 del self._by_user[user]
@@ -86,9 +86,9 @@ class Limits:
         used up its fair share of the node's limit on requests in flight.
         """
         if not self._calls.take(connection, 1, size_bytes, urgent=urgent):
-            pause_ms = self._calls.send_away(1, size_bytes)
+            pause_ms = self._calls.reject(1, size_bytes)
             raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
 
     def end_call(self, connection: str) -> None:
         """Undo :meth:`start_call`."""
-        self._calls.give_back(connection, 1)
+        self._calls.release(connection, 1)

@@ -84,8 +84,8 @@ class LocalStream:
         except Exception as error:  # noqa: BLE001 - re-raised by read
             self._frames.clear()
             self._fail(error)
-        if stream.dismissal is not None:
-            self._fail(StreamBroken(stream.dismissal.message, status_of(stream.dismissal).name))
+        if stream.auth_error is not None:
+            self._fail(StreamBroken(stream.auth_error.message, status_of(stream.auth_error).name))
         elif stream.is_closed:
             self._fail(StreamBroken("too many replies were pending"))
         elif self._frames:

@@ -30,7 +30,7 @@ TOKENS = 1 << 64
 Json = dict[str, Any]
 
 
-async def cluster_overview(client: AsyncClient, denial: str = "") -> Json:
+async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Json:
     """Return nodes, partitions, problems, and transactions in doubt.
 
     `denial` is why the user may not list transactions. They are not requested then, because every
@@ -43,12 +43,12 @@ async def cluster_overview(client: AsyncClient, denial: str = "") -> Json:
 
 
 async def _transactions(
-    client: AsyncClient, denial: str
+    client: AsyncClient, denial: str | None
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
     """Return the in-doubt transactions, or None if they are unavailable. Also return the reason if
     access to them was denied.
     """
-    if denial:
+    if denial is not None:
         return None, denial
     try:
         return await client.transactions(timeout=STATUS_SECONDS), ""

@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
-from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRefused, Logins
+from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRejected, Logins
 from kvorum_server.gateway.overview import cluster_overview, keys_with
 from kvorum_server.http.answers import POLICY, raise_http_error
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
@@ -95,8 +95,8 @@ class Dashboard:
         caller = caller_of(request)
         try:
             token = self._logins.issue(await self._logins.check(name, password, caller))
-        except LoginRefused as refusal:
-            raise_http_error(401 if refusal.is_wrong else 503, str(refusal))
+        except LoginRejected as rejection:
+            raise_http_error(401 if rejection.is_wrong else 503, str(rejection))
         answer = web.json_response({"user": name}, headers=POLICY)
         answer.set_cookie(
             TOKEN_COOKIE,

@@ -9,7 +9,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
-from kvorum_server.clients.logins import LoginRefused, Logins
+from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.http.answers import raise_http_error
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
@@ -69,8 +69,8 @@ class ProbePortProtocol(FollowedProtocol):
         transport = cast(asyncio.Transport, transport)
         self.connection = Connection(
             transport.get_extra_info("peername") or NO_ADDRESS,
-            strangers=self._unauthenticated,
-            admission=TlsPolicy(),
+            unauthenticated=self._unauthenticated,
+            tls_policy=TlsPolicy(),
             drop=transport.abort,
         )
         self.connection.reached(transport)
@@ -81,7 +81,7 @@ class HttpServer:
     """Serves HTTP from :meth:`start` until :meth:`close`.
 
     ``checks`` returns the readiness checks. ``metrics`` returns the metrics page and its media type
-    for an ``Accept`` header. ``pages`` are additional routes for the main port. ``refuse``
+    for an ``Accept`` header. ``pages`` are additional routes for the main port. ``authorize``
     authorizes access to a path, and ``logins`` verifies Basic authentication.
     """
 
@@ -92,10 +92,10 @@ class HttpServer:
         metrics: Callable[[str], tuple[bytes, str]],
         pages: Sequence[web.RouteDef] = (),
         log: OperatorLog,
-        refuse: Authorize,
+        authorize: Authorize,
         logins: Logins,
     ) -> None:
-        self._refuse = refuse
+        self._authorize_path = authorize
         self._logins = logins
         self._checks = checks
         self._metrics = metrics
@@ -170,8 +170,8 @@ class HttpServer:
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Authorize the request. Log an unexpected handler error and return status 500."""
         connection = connection_of(request)
-        if connection is not None and (flaw := connection.check_tls(request.path)):
-            raise web.HTTPUnauthorized(text=f"{flaw}\n")
+        if connection is not None and (reason := connection.check_tls(request.path)):
+            raise web.HTTPUnauthorized(text=f"{reason}\n")
         await self._authorize(request)
         if connection is not None:
             connection.served(request.path)
@@ -189,10 +189,10 @@ class HttpServer:
         if given := password_in(request):
             try:
                 caller = await self._logins.caller(*given, caller)
-            except LoginRefused as refusal:
-                raise web.HTTPUnauthorized(text=f"{refusal}\n") from None
+            except LoginRejected as rejection:
+                raise web.HTTPUnauthorized(text=f"{rejection}\n") from None
             remember_caller(request, caller)
-        error = self._refuse(request.path, caller)
+        error = self._authorize_path(request.path, caller)
         if error is not None:
             is_unknown = error.code == UNAUTHENTICATED
             raise_http_error(401 if is_unknown else 403, error.message)

@@ -62,7 +62,7 @@ from kvorum_server.storage.data_directory import DirectoryMonitor, OpenLog, must
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.storage.record import checksum_warning
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.transport.call_guard import CallGuard, Note
+from kvorum_server.transport.call_guard import AuditWriter, CallGuard
 from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
@@ -206,8 +206,8 @@ class Node:
         self.certificates = Certificates(self._tls)
         manager.node_using = self._node_using
         self._activity = ActivityLog(self._instruments, self._loop.time())
-        note = self._open_audit_log(resources)
-        guard, logins = CallGuard(manager.access, note), Logins(manager.access, note)
+        write_audit = self._open_audit_log(resources)
+        guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
         http = self._make_http(guard, logins)
@@ -262,7 +262,7 @@ class Node:
                 lambda host: self._log.warning("speaks no TLS yet", address=host)
             ),
             is_revoked=self.core.manager.access.is_revoked,
-            rejected=guard.note_rejection,
+            rejected=guard.audit_rejection,
         )
 
     async def _start_dns(self, resources: contextlib.ExitStack) -> None:
@@ -284,11 +284,11 @@ class Node:
             metrics=Metrics(self._instruments, lambda: node_status(self), checks).page,
             pages=dashboard.routes(),
             log=self._log,
-            refuse=guard.refuse,
+            authorize=guard.authorize,
             logins=logins,
         )
 
-    def _open_audit_log(self, resources: contextlib.ExitStack) -> Note:
+    def _open_audit_log(self, resources: contextlib.ExitStack) -> AuditWriter:
         """Return the function that writes audit records. Raise StorageError on failure."""
         self._audit: AuditLog | None = None
         if not self.config.audit_log:

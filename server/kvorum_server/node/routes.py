@@ -77,9 +77,9 @@ def tls_policy_of(config: Config) -> TlsPolicy:
     whether client certificates are required.
     """
     return TlsPolicy(
-        speaks_tls=bool(config.tls_certificate),
-        takes_plain=config.tls_plain == "accepted",
-        wants_certificate=config.tls_client_certificates == "required",
+        is_enabled=bool(config.tls_certificate),
+        allows_plaintext=config.tls_plain == "accepted",
+        requires_certificate=config.tls_client_certificates == "required",
         user_sans=parse_san_patterns(config.tls_user_san),
     )
 
@@ -117,7 +117,7 @@ class Server:
         }
         self.http2 = Http2Server(
             {**methods, **grpc_methods, **self._standard_methods()},
-            authorize=guard.refuse,
+            authorize=guard.authorize,
             # The gateway caches the origin of a caller, which depends on the feature level.
             accounts_version=lambda: (guard.accounts_version(), level()),
             http=http.protocol,
@@ -131,8 +131,8 @@ class Server:
             frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
             fail=fail,
             tls=tls,
-            refuse=guard.refuse,
-            admission=tls_policy,
+            authorize=guard.authorize,
+            tls_policy=tls_policy,
         )
 
     def _standard_methods(self) -> dict[str, Method]:

@@ -102,7 +102,7 @@ class PeerStream(QueuedStream[Packet]):
 
     __slots__ = ("_receive", "has_ended", "peer")
 
-    gathers = False  # a turn sends one packet per peer and then waits for the disk
+    batches_writes = False  # a turn sends one packet per peer and then waits for the disk
 
     def __init__(self, peer: PeerHello, receive: Callable[[NodeId, bytes], None]) -> None:
         super().__init__()

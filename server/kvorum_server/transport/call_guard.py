@@ -19,15 +19,15 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
 
-class Anybody(enum.Enum):
+class NoLogin(enum.Enum):
     """The access requirements of methods that can be called without logging in as a user."""
 
-    AT_ALL = enum.auto()
-    WITH_NODE_CERTIFICATE = enum.auto()
+    PUBLIC = enum.auto()
+    NODE_CERTIFICATE = enum.auto()
 
 
 ANY_USER = None
-TAKES: Mapping[str, Capability | Anybody | None] = {
+REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "KV/Session": ANY_USER,
     "KV/Execute": ANY_USER,
     "KV/Watch": ANY_USER,
@@ -36,18 +36,18 @@ TAKES: Mapping[str, Capability | Anybody | None] = {
     "Cluster/TransferLeadership": "members",
     "Cluster/CompareStates": "members",
     "Cluster/Backup": "backup",
-    "Auth/Login": Anybody.AT_ALL,
-    "Auth/WhoAmI": Anybody.AT_ALL,
-    "Peer/Exchange": Anybody.WITH_NODE_CERTIFICATE,
-    "grpc.health.v1.Health/*": Anybody.AT_ALL,
-    "grpc.reflection.v1.ServerReflection/*": Anybody.AT_ALL,
-    "grpc.reflection.v1alpha.ServerReflection/*": Anybody.AT_ALL,
-    "/livez": Anybody.AT_ALL,
-    "/readyz": Anybody.AT_ALL,
+    "Auth/Login": NoLogin.PUBLIC,
+    "Auth/WhoAmI": NoLogin.PUBLIC,
+    "Peer/Exchange": NoLogin.NODE_CERTIFICATE,
+    "grpc.health.v1.Health/*": NoLogin.PUBLIC,
+    "grpc.reflection.v1.ServerReflection/*": NoLogin.PUBLIC,
+    "grpc.reflection.v1alpha.ServerReflection/*": NoLogin.PUBLIC,
+    "/livez": NoLogin.PUBLIC,
+    "/readyz": NoLogin.PUBLIC,
     "/metrics": "status",
     "/api/cluster": "status",
     "/api/keys": ANY_USER,
-    "/": Anybody.AT_ALL,
+    "/": NoLogin.PUBLIC,
 }
 """The requirement of each method or HTTP path.
 
@@ -57,7 +57,7 @@ calls it before logging in.
 """
 
 
-class Note(Protocol):
+class AuditWriter(Protocol):
     """Writes an audit log record; see ``AuditLog``."""
 
     def __call__(
@@ -81,22 +81,22 @@ def status_of(error: Error) -> Status:
     return known.get(error.code, Status.UNAVAILABLE)
 
 
-def requirement_of(method: str) -> Capability | Anybody | None:
+def requirement_of(method: str) -> Capability | NoLogin | None:
     """Return the access that a caller needs for `method`, an RPC method name or an HTTP path."""
-    if method in TAKES:
-        return TAKES[method]
+    if method in REQUIREMENTS:
+        return REQUIREMENTS[method]
     if method.startswith("/") and not method.startswith("/api/"):
-        return TAKES["/"]
+        return REQUIREMENTS["/"]
     service = method.rpartition("/")[0]
-    return TAKES.get(f"{service}/*", ANY_USER)
+    return REQUIREMENTS.get(f"{service}/*", ANY_USER)
 
 
 class CallGuard:
-    """Authenticates and authorizes callers. ``note`` writes to the audit log."""
+    """Authenticates and authorizes callers. ``write_audit`` writes to the audit log."""
 
-    def __init__(self, access: Access, note: Note) -> None:
+    def __init__(self, access: Access, write_audit: AuditWriter) -> None:
         self._access = access
-        self._note = note
+        self._write_audit = write_audit
 
     def accounts_version(self) -> object:
         """Return a value that changes whenever a caller may have lost access.
@@ -117,17 +117,18 @@ class CallGuard:
             return ""
         return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
-    def denial(self, identity: Identity | None, capability: Capability) -> str:
-        """Return an error message if the user `identity` lacks `capability`, otherwise an empty
-        string. Nothing is written to the audit log.
+    def denial(self, identity: Identity | None, capability: Capability) -> str | None:
+        """Return an error message if the user `identity` lacks `capability`, otherwise None.
+
+        Nothing is written to the audit log.
         """
         permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
-        return "" if error is None else error.message
+        return None if error is None else error.message
 
-    def note_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
+    def audit_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
         """Write an audit line for a call that was rejected for its connection or certificate."""
-        self._note(
+        self._write_audit(
             user=caller.names.user,
             address=caller.address,
             act=shorten(method),
@@ -136,14 +137,14 @@ class CallGuard:
             reason=reason,
         )
 
-    def refuse(self, method: str, caller: RemoteCaller) -> Error | None:
+    def authorize(self, method: str, caller: RemoteCaller) -> Error | None:
         """Check whether `caller` may call `method`. Return None if so, or the error to
         reply with.
         """
         required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
         node = caller.names.node if required == "status" else ""
-        if isinstance(required, Anybody) or (node and not self._access.is_removed_node(node)):
+        if isinstance(required, NoLogin) or (node and not self._access.is_removed_node(node)):
             return None
         error, identity = None, self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and node and not caller.token:
@@ -154,7 +155,7 @@ class CallGuard:
         else:
             error = self._access.check_capability(identity, required)
         if error is not None or required in ("members", "backup"):
-            self._note(
+            self._write_audit(
                 user=caller.names.user if identity is None else identity.name,
                 address=caller.address,
                 act=method,

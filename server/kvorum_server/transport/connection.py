@@ -7,7 +7,7 @@ from typing import Any
 
 from kvorum_proto.net.certificate_names import names_in
 from kvorum_proto.wire.stream import written
-from kvorum_server.transport.call_guard import Anybody, requirement_of
+from kvorum_server.transport.call_guard import NoLogin, requirement_of
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import (
@@ -16,7 +16,7 @@ from kvorum_server.transport.unauthenticated import (
     network_of,
 )
 
-FIRST_WORDS_SECONDS = 5.0
+HANDSHAKE_SECONDS = 5.0
 """Timeout for the TLS handshake, and for the first frame of a stream."""
 FIRST_REQUEST_SECONDS = 20.0
 """Timeout for the first HTTP or gRPC request."""
@@ -37,28 +37,28 @@ class Connection:
         self,
         name: tuple[Any, ...],
         *,
-        strangers: UnauthenticatedConnections,
-        admission: TlsPolicy,
+        unauthenticated: UnauthenticatedConnections,
+        tls_policy: TlsPolicy,
         drop: Callable[[], object],
         on_end: Callable[["Connection"], object] = lambda _: None,
     ) -> None:
         self.caller = RemoteCaller(written(name))
         """The certificate names are filled in by :meth:`reached`."""
         self._entry = UnauthenticatedConnection(network_of(name[0]), drop)
-        self._unauthenticated = strangers
-        self._admission = admission
+        self._unauthenticated = unauthenticated
+        self._tls_policy = tls_policy
         self._on_end = on_end
         self._is_settled = False
         self._timeout: asyncio.TimerHandle | None = None
-        self.allow(FIRST_WORDS_SECONDS)
-        _drop(strangers.enter(self._entry))
+        self.allow(HANDSHAKE_SECONDS)
+        _drop(unauthenticated.enter(self._entry))
 
     def reached(self, transport: asyncio.Transport) -> None:
         """Record that the connection is established, including the TLS handshake if any."""
         self.caller = dataclasses.replace(
             self.caller,
             is_encrypted=transport.get_extra_info("cipher") is not None,
-            names=names_in(transport.get_extra_info("peercert"), self._admission.user_sans),
+            names=names_in(transport.get_extra_info("peercert"), self._tls_policy.user_sans),
         )
         self._entry.drop = transport.abort
 
@@ -68,17 +68,18 @@ class Connection:
 
     def close_if_revoked(self) -> None:
         """Abort the connection, with all its calls, if its certificate is revoked."""
-        if self._admission.is_revoked(self.caller.names.serial):
+        if self._tls_policy.is_revoked(self.caller.names.serial):
             self.drop()
 
-    def check_tls(self, method: str) -> str:
-        """Check whether the node's TLS policy allows this connection to call `method`. Return an
-        empty string if it does. Otherwise record the rejection and return the reason.
+    def check_tls(self, method: str) -> str | None:
+        """Return None if the TLS policy allows this connection to call `method`.
+
+        Otherwise write the rejection to the audit log and return the reason.
         """
-        flaw = self._admission.flaw(self.caller, method)
-        if flaw:
-            self._admission.rejected(self.caller, method, flaw)
-        return flaw
+        reason = self._tls_policy.rejection_reason(self.caller, method)
+        if reason is not None:
+            self._tls_policy.rejected(self.caller, method, reason)
+        return reason
 
     def calls(self, token: str) -> RemoteCaller:
         """Return the caller's address and credentials for one call on this connection. `token` is
@@ -88,12 +89,12 @@ class Connection:
 
     def allow(self, seconds: float) -> None:
         """Close the connection unless its first request arrives within `seconds`."""
-        self.heard()
+        self.cancel_timeout()
         if not self._is_settled:
             loop = asyncio.get_running_loop()
             self._timeout = loop.call_later(seconds, self.drop)
 
-    def heard(self) -> None:
+    def cancel_timeout(self) -> None:
         """Cancel the timer that closes the connection if no request arrives. Call this when the
         first request has arrived.
         """
@@ -109,22 +110,20 @@ class Connection:
 
         The connection stops counting as unauthenticated, unless `method` is open to all callers.
         """
-        self.heard()
-        self._admission.served(self.caller)
+        self.cancel_timeout()
+        self._tls_policy.served(self.caller)
         required = requirement_of(method)
-        if required is Anybody.AT_ALL or self._is_settled:
+        if required is NoLogin.PUBLIC or self._is_settled:
             return
         # If file descriptors are scarce, further clients are served but remain evictable.
-        if required is Anybody.WITH_NODE_CERTIFICATE or self._unauthenticated.may_settle(
-            self._entry
-        ):
+        if required is NoLogin.NODE_CERTIFICATE or self._unauthenticated.may_settle(self._entry):
             self._settle()
 
     def _settle(self) -> None:
         if not self._is_settled:
             self._is_settled = True
             self._unauthenticated.settle(self._entry)
-            self.heard()
+            self.cancel_timeout()
 
     def ended(self) -> None:
         """Record that the connection is closed. Idempotent."""

@@ -17,14 +17,14 @@ Item = TypeVar("Item")
 class QueuedStream(ABC, Generic[Item]):
     """A stream with a queue of outgoing items."""
 
-    __slots__ = ("_is_nudged", "_items", "is_closed", "waiting_bytes", "wake")
+    __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
-    gathers: ClassVar[bool] = True
+    batches_writes: ClassVar[bool] = True
     """Whether writes are deferred so that later items of the same turn share the frame."""
 
     def __init__(self) -> None:
         self._items: list[Item] = []
-        self._is_nudged = False
+        self._is_write_requested = False
         self.waiting_bytes = 0
         self.is_closed = False
         """Whether new items are dropped. Queued items are still written."""
@@ -40,10 +40,10 @@ class QueuedStream(ABC, Generic[Item]):
             self.waiting_bytes += size
             self.wake()
 
-    def nudge(self) -> None:
+    def request_write(self) -> None:
         """Request a write even if the queue is empty, so that :meth:`frames` is called."""
         if not self.is_closed:
-            self._is_nudged = True
+            self._is_write_requested = True
             self.wake()
 
     def close(self) -> None:
@@ -54,13 +54,13 @@ class QueuedStream(ABC, Generic[Item]):
     @property
     def is_due(self) -> bool:
         """Whether there is something to write."""
-        return bool(self._items) or self._is_nudged
+        return bool(self._items) or self._is_write_requested
 
     def take(self) -> list[Item]:
         """Return and clear the queued items."""
         items, self._items = self._items, []
         self.waiting_bytes = 0
-        self._is_nudged = False
+        self._is_write_requested = False
         return items
 
     # --- Called by the driver ---

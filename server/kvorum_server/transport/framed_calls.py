@@ -76,10 +76,10 @@ class FrameServer:
         *,
         frame_bytes_max: int,
         spawn: Callable[[Coroutine[None, None, None]], object],
-        refuse: Authorize,
+        authorize: Authorize,
     ) -> None:
         self.handlers = handlers
-        self._refuse = refuse
+        self._authorize = authorize
         self._frame_bytes_max = frame_bytes_max
         self._spawn = spawn
 
@@ -92,7 +92,7 @@ class FrameServer:
         is_node = opening.method.startswith(PEER_SERVICE)
         is_whole = _is_whole(rest)
         if is_whole:
-            connection.heard()
+            connection.cancel_timeout()
         stream = Stream(
             frame_bytes_max=self._frame_bytes_max if is_whole else MESSAGE_BYTES_MAX,
             unacknowledged_ms_max=UNACKNOWLEDGED_MS_MAX if is_node else SLOW_READER_MS_MAX,
@@ -112,9 +112,9 @@ class FrameServer:
         )
         try:
             with contextlib.suppress(Aborted, StreamBroken):
-                if flaw := connection.check_tls(opening.method):
-                    await call.abort(Status.UNAUTHENTICATED, flaw)
-                if error := self._refuse(opening.method, call.caller):
+                if reason := connection.check_tls(opening.method):
+                    await call.abort(Status.UNAUTHENTICATED, reason)
+                if error := self._authorize(opening.method, call.caller):
                     await call.abort(status_of(error), error.message)
                 await self._handle(stream, call, opening.method)
             await stream.leave()

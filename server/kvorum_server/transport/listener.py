@@ -22,7 +22,7 @@ from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
-from kvorum_server.transport.connection import FIRST_WORDS_SECONDS, Connection, FollowedProtocol
+from kvorum_server.transport.connection import HANDSHAKE_SECONDS, Connection, FollowedProtocol
 from kvorum_server.transport.framed_calls import FrameServer, Handler
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
@@ -41,7 +41,7 @@ ACCEPT_AGAIN_SECONDS = 0.1
 NO_SUCH_FAMILY = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 """Errors to ignore: a host name may resolve to IPv6 addresses on a machine without IPv6."""
 
-HTTP_REFUSAL = (
+HTTP_BAD_REQUEST = (
     "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n"
     "Content-Length: {length}\r\nConnection: close\r\n\r\n{line}\n"
 )
@@ -77,16 +77,16 @@ class Listener:
         frame_bytes_max: int,
         fail: Callable[[BaseException], None],
         tls: Tls | None = None,
-        admission: TlsPolicy | None = None,
-        refuse: Authorize = lambda method, caller: None,
+        tls_policy: TlsPolicy | None = None,
+        authorize: Authorize = lambda method, caller: None,
     ) -> None:
         self._frames = FrameServer(
-            handlers, frame_bytes_max=frame_bytes_max, spawn=self._spawn, refuse=refuse
+            handlers, frame_bytes_max=frame_bytes_max, spawn=self._spawn, authorize=authorize
         )
         self._http2 = http2
         self._http = http
         self._tls = tls
-        self._admission = admission or TlsPolicy()
+        self._tls_policy = tls_policy or TlsPolicy()
         self._fail = fail
         self._tasks: set[asyncio.Task[None]] = set()
         self._opening: set[asyncio.Task[None]] = set()
@@ -179,8 +179,8 @@ class Listener:
             accepted.setblocking(False)
             connection = Connection(
                 address,
-                strangers=self._unauthenticated,
-                admission=self._admission,
+                unauthenticated=self._unauthenticated,
+                tls_policy=self._tls_policy,
                 drop=partial(_shut_down, accepted),
                 on_end=self._connections.discard,
             )
@@ -211,7 +211,7 @@ class Listener:
                 lambda: detector,
                 accepted,
                 ssl=self._tls.server(),
-                ssl_handshake_timeout=FIRST_WORDS_SECONDS,
+                ssl_handshake_timeout=HANDSHAKE_SECONDS,
                 ssl_shutdown_timeout=LEAVE_SECONDS_MAX,
             )
 
@@ -236,8 +236,8 @@ class Listener:
         transport.set_protocol(protocol)
         if not self._sockets:
             transport.abort()
-        elif not connection.caller.is_encrypted and (flaw := connection.check_tls("/")):
-            transport.write(HTTP_REFUSAL.format(length=len(flaw) + 1, line=flaw).encode())
+        elif not connection.caller.is_encrypted and (reason := connection.check_tls("/")):
+            transport.write(HTTP_BAD_REQUEST.format(length=len(reason) + 1, line=reason).encode())
             transport.close()
         else:
             protocol.begin(transport, first)

@@ -11,7 +11,7 @@ from typing import Protocol, cast
 from kvorum_proto.wire.stream import ANSWER, END, HEAD, MESSAGE_BYTES_MAX
 from kvorum_server.transport.connection import (
     FIRST_REQUEST_SECONDS,
-    FIRST_WORDS_SECONDS,
+    HANDSHAKE_SECONDS,
     Connection,
 )
 
@@ -129,7 +129,7 @@ class ProtocolDetector(asyncio.Protocol):
                 return False
             self._frame_bytes = HEAD.unpack_from(first)[0] & ~END
             seconds = min(self._frame_bytes, MESSAGE_BYTES_MAX) / BYTES_PER_SECOND_MIN
-            self._connection.allow(FIRST_WORDS_SECONDS + seconds)
+            self._connection.allow(HANDSHAKE_SECONDS + seconds)
         is_whole = len(first) >= HEAD.size + self._frame_bytes
         return is_whole or self._frame_bytes > MESSAGE_BYTES_MAX
 

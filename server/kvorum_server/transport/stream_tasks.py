@@ -42,7 +42,7 @@ class Wakeup:
             return
         if self._transport is None:
             self._waiting.set_result(None)
-        elif not self._stream.gathers:
+        elif not self._stream.batches_writes:
             self._write(self._waiting, self._transport)
         else:
             self._is_scheduled = True

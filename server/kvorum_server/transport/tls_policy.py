@@ -18,11 +18,11 @@ HOSTS_REPORTED_MAX = 256
 class PlainHosts:
     """Reports each host that connects without TLS, once per host, while plaintext is allowed."""
 
-    def __init__(self, tell: Callable[[str], object]) -> None:
-        self._report = tell
+    def __init__(self, report: Callable[[str], object]) -> None:
+        self._report = report
         self._reported: set[str] = set()
 
-    def note(self, host: str) -> None:
+    def add(self, host: str) -> None:
         """Report `host` unless it has already been reported."""
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
@@ -35,9 +35,9 @@ class PlainHosts:
 class TlsPolicy:
     """The requirements that the TLS options place on every caller."""
 
-    speaks_tls: bool = False
-    takes_plain: bool = True
-    wants_certificate: bool = False
+    is_enabled: bool = False
+    allows_plaintext: bool = True
+    requires_certificate: bool = False
     plain_hosts: PlainHosts | None = None
     user_sans: tuple[SanPattern, ...] = ()
     is_revoked: Callable[[str], bool] = lambda _: False
@@ -45,24 +45,21 @@ class TlsPolicy:
     rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None
     """Records a rejected call in the audit log."""
 
-    def flaw(self, caller: RemoteCaller, method: str) -> str:
-        """Return a one-line reason if the call must be rejected, or an empty string.
+    def rejection_reason(self, caller: RemoteCaller, method: str) -> str | None:
+        """Return a one-line reason if the call must be rejected, or None.
 
         `method` is a method name such as ``KV/Session``, or an HTTP path.
         """
-        if not self.speaks_tls:
-            return ""
+        if not self.is_enabled:
+            return None
         if not caller.is_encrypted:
+            if self.allows_plaintext:
+                return None
             return (
-                ""
-                if self.takes_plain
-                else (
-                    "this node accepts only TLS connections: connect with the cluster's CA "
-                    "certificate"
-                )
+                "this node accepts only TLS connections: connect with the cluster's CA certificate"
             )
         if method.startswith(PROBES):
-            return ""
+            return None
         if self.is_revoked(caller.names.serial):
             return f"the certificate {caller.names.serial} is revoked: use a new one"
         if method.startswith(PEER_SERVICE) and not caller.names.node:
@@ -70,15 +67,15 @@ class TlsPolicy:
                 "only cluster nodes may open this stream, and the certificate is not a node "
                 "certificate"
             )
-        if self.wants_certificate and not caller.names.serial:
+        if self.requires_certificate and not caller.names.serial:
             return (
                 "this node requires a client certificate: give one signed by its CA, with its key"
             )
-        return ""
+        return None
 
     def served(self, caller: RemoteCaller) -> None:
         """Note that a call of `caller` was accepted. If the call was plaintext although this node
         has TLS configured, report the caller's host.
         """
-        if self.speaks_tls and not caller.is_encrypted and self.plain_hosts is not None:
-            self.plain_hosts.note(caller.host)
+        if self.is_enabled and not caller.is_encrypted and self.plain_hosts is not None:
+            self.plain_hosts.add(caller.host)

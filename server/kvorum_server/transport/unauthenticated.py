@@ -41,14 +41,14 @@ class UnauthenticatedConnections:
         self,
         *,
         files_max: int,
-        strangers_max: int = UNAUTHENTICATED_MAX,
+        count_max: int = UNAUTHENTICATED_MAX,
         bytes_max: int = UNAUTHENTICATED_BYTES_MAX,
     ) -> None:
         self._files_max = files_max
-        self._client_files_max = files_max - min(strangers_max, files_max // 4)
+        self._client_files_max = files_max - min(count_max, files_max // 4)
         """The rest is reserved for new connections, such as peers, probes and administrators."""
         self._settled_files = 0
-        self._count_max = strangers_max
+        self._count_max = count_max
         self._bytes_max = bytes_max
         self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
         """The unauthenticated connections of each network, oldest first."""

@@ -33,7 +33,7 @@ def forget_peer_hellos(patch: pytest.MonkeyPatch) -> None:
 
 def leak_request_quota(patch: pytest.MonkeyPatch) -> None:
     """Completed requests still count against the limit, so all requests are eventually rejected."""
-    patch.setattr(FairShareLimiter, "give_back", lambda self, connection, requests: None)
+    patch.setattr(FairShareLimiter, "release", lambda self, connection, requests: None)
 
 
 def never_resume_slow_client(patch: pytest.MonkeyPatch) -> None:

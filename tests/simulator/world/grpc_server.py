@@ -68,7 +68,7 @@ class GrpcServer:
         )
         self._http2 = Http2Server(
             self._gateway.methods,
-            authorize=guard.refuse,
+            authorize=guard.authorize,
             accounts_version=guard.accounts_version,
             http=asyncio.Protocol,
             streams_max=core.config.client_watches_max + UNARY_CALLS_PER_CONNECTION,
@@ -155,8 +155,8 @@ class GrpcServer:
         def serve() -> None:
             connection = Connection(
                 (f"10.0.{client >> 8}.{client & 255}", number),
-                strangers=self._unauthenticated,
-                admission=TlsPolicy(),
+                unauthenticated=self._unauthenticated,
+                tls_policy=TlsPolicy(),
                 drop=transport.abort,
             )
             connection.allow(FIRST_REQUEST_SECONDS)

@@ -18,7 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.quorum import election_quorum, majority, write_quorum
 from kvorum_server.options import CLIENT_VARIABLES, GROUPS, amount_of, default_of
 from kvorum_server.placement.bootstrap import CLUSTER_SETTINGS
-from kvorum_server.transport.call_guard import TAKES, Anybody
+from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin
 from kvorum_server.types import Configuration
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -80,8 +80,8 @@ def test_permission_table_matches_code() -> None:
     section = read("docs/operate/security.md").partition("### Required permissions")[2]
     words = {
         "any user": None,
-        "nobody in particular": Anybody.AT_ALL,
-        "the certificate of a node": Anybody.WITH_NODE_CERTIFICATE,
+        "nobody in particular": NoLogin.PUBLIC,
+        "the certificate of a node": NoLogin.NODE_CERTIFICATE,
     }
     documented: dict[str, object] = {}
     for calls, taken in re.findall(
@@ -92,7 +92,7 @@ def test_permission_table_matches_code() -> None:
     # `tests/integration/test_cli_permissions.py` runs the rows that name commands.
     assert {
         call: one for call, one in documented.items() if not call.startswith("kvorum ")
-    } == TAKES
+    } == REQUIREMENTS
 
 
 def test_client_environment_variables_are_documented() -> None:

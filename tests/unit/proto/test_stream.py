@@ -233,7 +233,7 @@ def test_stalled_reader_blocks_writer_without_data_loss() -> None:
 def test_connection_with_incomplete_preamble_is_closed(
     words: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
+    monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.05)
 
     async def run() -> None:
         async with listening({ECHO: echo}) as address:
@@ -249,7 +249,7 @@ def test_connection_with_incomplete_preamble_is_closed(
 def test_preamble_timeout_does_not_apply_to_slow_handler(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(connection, "FIRST_WORDS_SECONDS", 0.05)
+    monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.05)
 
     async def think(context: ServicerContext) -> None:
         await context.read()

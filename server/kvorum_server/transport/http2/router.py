@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
 from kvorum_proto.shorten import shorten
-from kvorum_server.transport.call_guard import Anybody, Authorize, requirement_of, status_of
+from kvorum_server.transport.call_guard import Authorize, NoLogin, requirement_of, status_of
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallHandler
 from kvorum_server.transport.http2.messages import parse_timeout
@@ -150,7 +150,7 @@ class Router:
             return None
         connection.served(name)
         required = requirement_of(name)
-        pinned_bytes = UNLIMITED_CALL_BYTES if required is Anybody.AT_ALL else 0
+        pinned_bytes = UNLIMITED_CALL_BYTES if required is NoLogin.PUBLIC else 0
         authorization = Authorization(method.bind(caller), method.kind, pinned_bytes)
         if not isinstance(required, str):  # the use of a capability is audited for each call
             if len(self._authorizations) >= AUTHORIZATIONS_MAX:

@@ -14,7 +14,7 @@ from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
-from kvorum_server.clients.logins import LoginRefused
+from kvorum_server.clients.logins import LoginRejected
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
@@ -125,8 +125,8 @@ async def test_reused_password_version_at_level_4_invalidates_old_credentials() 
     user = access.user("bob")
     assert user is not None
     assert user.password_version == version
-    assert node.guard.refuse("KV/Session", caller) is not None
-    with pytest.raises(LoginRefused, match="has this password"):
+    assert node.guard.authorize("KV/Session", caller) is not None
+    with pytest.raises(LoginRejected, match="has this password"):
         await node.logins.check("bob", "correct horse", FAR)
 
 

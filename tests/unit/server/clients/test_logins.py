@@ -8,7 +8,7 @@ from kvorum_proto.passwords import hash_password
 from kvorum_server.auth.attempts import FAILURES_MAX, Attempts
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.permissions import Permissions
-from kvorum_server.clients.logins import LoginRefused, Logins
+from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.placement.catalog import CatalogMachine
 from kvorum_server.transport.call_guard import CallGuard
@@ -28,18 +28,21 @@ class Node:
         password = wire.SetPassword(name="bob", password=hash_password("correct horse"))
         self.guarded.change(set_password=password)
         self.guarded.machine.tick(10)  # the leader generates the token signing key
-        self.notes: list[tuple[str, str, str]] = []
+        self.audit_records: list[tuple[str, str, str]] = []
         access = self.guarded.machine.manager.access
-        self.logins, self.guard = Logins(access, self.note), CallGuard(access, self.note)
+        self.logins, self.guard = (
+            Logins(access, self.write_audit),
+            CallGuard(access, self.write_audit),
+        )
 
-    def note(
+    def write_audit(
         self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
     ) -> None:
         assert address
-        self.notes.append((user, act, outcome))
+        self.audit_records.append((user, act, outcome))
 
-    async def refusal(self, name: str, password: str, caller: RemoteCaller = FAR) -> LoginRefused:
-        with pytest.raises(LoginRefused) as refused:
+    async def refusal(self, name: str, password: str, caller: RemoteCaller = FAR) -> LoginRejected:
+        with pytest.raises(LoginRejected) as refused:
             await self.logins.check(name, password, caller)
         return refused.value
 
@@ -50,11 +53,11 @@ async def test_password_login_grants_user_permissions() -> None:
     identity = node.guard.identity(caller)
     assert identity is not None
     assert identity.name == "bob"
-    assert node.guard.refuse("KV/Session", caller) is None
-    rejection = node.guard.refuse("Cluster/Backup", caller)
+    assert node.guard.authorize("KV/Session", caller) is None
+    rejection = node.guard.authorize("Cluster/Backup", caller)
     assert rejection is not None
     assert rejection.code == wire.PERMISSION_DENIED
-    assert node.notes == [("bob", "login", "done"), ("bob", "Cluster/Backup", "refused")]
+    assert node.audit_records == [("bob", "login", "done"), ("bob", "Cluster/Backup", "refused")]
 
 
 async def test_login_error_does_not_reveal_whether_user_exists() -> None:
@@ -88,9 +91,9 @@ async def test_remote_password_login_requires_tls() -> None:
 def test_certificate_authenticates_without_password() -> None:
     node = Node()
     ann = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="ann"))
-    assert node.guard.refuse("Cluster/Backup", ann) is None
+    assert node.guard.authorize("Cluster/Backup", ann) is None
     dan = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(user="dan"))
-    rejection = node.guard.refuse("KV/Session", dan)
+    rejection = node.guard.authorize("KV/Session", dan)
     assert rejection is not None
     assert rejection.message == "the certificate names 'dan', which is not a user of this cluster"
 
@@ -98,8 +101,8 @@ def test_certificate_authenticates_without_password() -> None:
 def test_node_certificate_allows_status_but_no_session() -> None:
     node = Node()
     peer = RemoteCaller("10.0.0.7:1", is_encrypted=True, names=Names(node="n2"))
-    assert node.guard.refuse("Cluster/Status", peer) is None
-    assert node.guard.refuse("KV/Session", peer) is not None
+    assert node.guard.authorize("Cluster/Status", peer) is None
+    assert node.guard.authorize("KV/Session", peer) is not None
 
 
 def test_tracked_addresses_are_limited() -> None:
@@ -123,6 +126,6 @@ async def test_token_key_removed_during_login_is_retryable() -> None:
     catalog = node.guarded.machine.manager.replicas[CATALOG_GROUP].machine
     assert isinstance(catalog, CatalogMachine)
     catalog.accounts.forget_tokens()
-    with pytest.raises(LoginRefused, match="try again") as refused:
+    with pytest.raises(LoginRejected, match="try again") as refused:
         node.logins.issue(identity)
     assert refused.value.status is Status.UNAVAILABLE

@@ -123,7 +123,7 @@ class Node:
             metrics=lambda _: (b"", ""),
             pages=self.pages,
             log=self.log,
-            refuse=open_guard().refuse,
+            authorize=open_guard().authorize,
             logins=no_logins(),
         )
         clients = ClientStreams(

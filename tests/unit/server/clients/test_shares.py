@@ -40,7 +40,7 @@ def test_client_over_its_share_waits_when_others_arrive() -> None:
     flood(limiter, range(1, 2), 1000)
     assert limiter.take(2, 1, 100)
     assert not limiter.take(1, 1, 100)
-    limiter.give_back(1, LIMIT // 2)
+    limiter.release(1, LIMIT // 2)
     assert limiter.take(1, 1, 100)
 
 
@@ -49,24 +49,24 @@ def test_bytes_are_shared_like_requests() -> None:
     assert limiter.take(1, 1, LIMIT * 500)
     assert not limiter.take(1, 1, LIMIT * 500)
     assert limiter.take(2, 1, 1000), "a small request is admitted"
-    limiter.give_back(1, 1)
+    limiter.release(1, 1)
     assert limiter.take(1, 1, LIMIT * 500)
 
 
 def test_retry_delay_grows_with_rejections() -> None:
     limiter = shares()
     flood(limiter, range(1, 2), 1000)
-    pauses = [limiter.send_away(LIMIT, 0) for _ in range(6)]
+    pauses = [limiter.reject(LIMIT, 0) for _ in range(6)]
     assert pauses == sorted(set(pauses)), "each delay is longer than the previous one"
-    limiter.give_back(1, LIMIT // 4)
-    assert limiter.send_away(1, 0) < pauses[-1], "completed requests shorten the delay"
-    limiter.give_back(1, LIMIT // 4)
-    assert limiter.send_away(1, 0) < pauses[0], "an idle node resets the delay"
+    limiter.release(1, LIMIT // 4)
+    assert limiter.reject(1, 0) < pauses[-1], "completed requests shorten the delay"
+    limiter.release(1, LIMIT // 4)
+    assert limiter.reject(1, 0) < pauses[0], "an idle node resets the delay"
 
 
 def test_large_rejected_requests_count_by_bytes() -> None:
     limiter = shares()
-    assert limiter.send_away(1, LIMIT * 3000) > limiter.send_away(1, 0) // 2 > 300
+    assert limiter.reject(1, LIMIT * 3000) > limiter.reject(1, 0) // 2 > 300
 
 
 def test_replies_for_closed_connection_are_ignored() -> None:
@@ -74,7 +74,7 @@ def test_replies_for_closed_connection_are_ignored() -> None:
     limiter.take(1, 3, 300)
     limiter.take(2, 1, 100)
     limiter.forget(1)
-    limiter.give_back(1, 3)
+    limiter.release(1, 3)
     assert (limiter.held(1), limiter.held(2)) == (0, 1)
     limiter.forget(2)
     assert flood(limiter, range(3, 4), 1000) == {3: LIMIT // 2}
@@ -107,13 +107,13 @@ def test_total_equals_sum_of_connections(steps: list[tuple[str, int, int]]) -> N
                 held[connection] += count if limiter.take(connection, count, count * 7) else 0
             case "give" if held[connection]:
                 given = min(count, held[connection])
-                limiter.give_back(connection, given)
+                limiter.release(connection, given)
                 held[connection] -= given
             case "forget":
                 limiter.forget(connection)
                 held[connection] = 0
             case _:
-                assert 20 <= limiter.send_away(count, count) <= 2000
+                assert 20 <= limiter.reject(count, count) <= 2000
         assert [limiter.held(connection) for connection in held] == list(held.values())
         assert sum(held.values()) <= 20 + 9
     for connection in held:

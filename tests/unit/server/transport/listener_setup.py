@@ -24,13 +24,13 @@ def new_listener(
     failures: list[BaseException],
     *,
     tls: Tls | None = None,
-    admission: TlsPolicy | None = None,
+    tls_policy: TlsPolicy | None = None,
 ) -> Listener:
     """Return a listener that serves `handlers` over frames and as bidirectional gRPC methods."""
     tasks, guard = Tasks(failures.append), open_guard()
     http2 = Http2Server(
         {f"/{PACKAGE}{name}": task_method(one, tasks, STREAMING) for name, one in handlers.items()},
-        authorize=guard.refuse,
+        authorize=guard.authorize,
         accounts_version=guard.accounts_version,
         http=asyncio.Protocol,
         streams_max=100,
@@ -42,7 +42,7 @@ def new_listener(
         frame_bytes_max=MESSAGE_BYTES_MAX,
         http=asyncio.Protocol,
         tls=tls,
-        admission=admission,
+        tls_policy=tls_policy,
         fail=failures.append,
     )
 
@@ -52,11 +52,11 @@ async def listening(
     handlers: Mapping[str, Handler],
     *,
     tls: Tls | None = None,
-    admission: TlsPolicy | None = None,
+    tls_policy: TlsPolicy | None = None,
 ) -> AsyncIterator[str]:
     """Serve `handlers` and yield the address; re-raise the first handler exception."""
     failures: list[BaseException] = []
-    listener = new_listener(handlers, failures, tls=tls, admission=admission)
+    listener = new_listener(handlers, failures, tls=tls, tls_policy=tls_policy)
     address = f"127.0.0.1:{free_ports(1)[0]}"
     await listener.start(address)
     try:

@@ -47,15 +47,15 @@ async def test_queued_items_become_one_frame() -> None:
     assert stream.received == [b"a", b"b"]
 
 
-async def test_repeated_nudges_produce_one_frame() -> None:
+async def test_repeated_write_requests_produce_one_frame() -> None:
     stream, context = Numbers(), Context(leaves=False)
     driving = asyncio.create_task(drive(stream, context, lambda error: None))
     await breathe()
     for _ in range(3):
-        stream.nudge()
+        stream.request_write()
     await breathe()
     stream.close()
-    stream.nudge()
+    stream.request_write()
     await driving
     assert context.written == [b"hello"]
 

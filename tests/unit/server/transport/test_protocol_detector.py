@@ -34,13 +34,13 @@ class Transport(asyncio.Transport):
 class Conversation:
     """A connection to a node that serves KV/Session."""
 
-    def __init__(self, admission: TlsPolicy | None = None) -> None:
+    def __init__(self, tls_policy: TlsPolicy | None = None) -> None:
         self.transport = Transport()
         self.led: list[tuple[str, object, bytes]] = []
         connection = Connection(
             ("127.0.0.1", 5000),
-            strangers=UnauthenticatedConnections(files_max=10),
-            admission=admission or TlsPolicy(),
+            unauthenticated=UnauthenticatedConnections(files_max=10),
+            tls_policy=tls_policy or TlsPolicy(),
             drop=self.transport.abort,
         )
         self.detector = ProtocolDetector(connection, self)
@@ -98,11 +98,11 @@ async def test_http_and_grpc_are_dispatched_once_recognized(
 
 
 async def test_stream_to_be_rejected_is_dispatched_without_first_frame() -> None:
-    for method, admission in (
+    for method, tls_policy in (
         ("KV/Sing", TlsPolicy()),
-        ("KV/Session", TlsPolicy(speaks_tls=True, takes_plain=False)),
+        ("KV/Session", TlsPolicy(is_enabled=True, allows_plaintext=False)),
     ):
-        said = Conversation(admission)
+        said = Conversation(tls_policy)
         said.detector.data_received(b"kvorum/1 %s\n" % method.encode())
         assert said.led == [("frames", Opening(method), b"")]
     said = Conversation()

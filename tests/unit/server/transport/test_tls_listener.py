@@ -66,7 +66,9 @@ async def _tell_caller(request: web.Request) -> web.Response:
     return web.Response(text=f"{caller.names.user} {caller.token} {caller.is_encrypted}")
 
 
-async def asked(transport: str, address: str, method: str = STATUS, tls: Tls | None = None) -> str:
+async def call_error(
+    transport: str, address: str, method: str = STATUS, tls: Tls | None = None
+) -> str:
     """Return the status and reason of a rejected call, or an empty string on success."""
     try:
         opened = await DIALS[transport](address, method, tls=tls)
@@ -91,21 +93,21 @@ async def test_access_depends_on_certificate_and_tls_options(
     nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
     async with serving(authority.node("n1")) as node:
         address = node.config.listen
-        assert await asked(transport, address, tls=ann) == ""
-        assert await asked(transport, address, tls=Tls(authority.node("n2"))) == ""
-        refusal = await asked(transport, address, tls=nobody)
+        assert await call_error(transport, address, tls=ann) == ""
+        assert await call_error(transport, address, tls=Tls(authority.node("n2"))) == ""
+        refusal = await call_error(transport, address, tls=nobody)
         assert refusal.startswith("UNAUTHENTICATED: this node requires a client certificate")
-        assert "accepts only TLS" in await asked(transport, address)
-        reason = await asked(transport, address, "Peer/Exchange", tls=ann)
+        assert "accepts only TLS" in await call_error(transport, address)
+        reason = await call_error(transport, address, "Peer/Exchange", tls=ann)
         assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_client_certificates="optional") as node:
         address = node.config.listen
-        assert await asked(transport, address, tls=nobody) == ""
-        reason = await asked(transport, address, "Peer/Exchange", tls=nobody)
+        assert await call_error(transport, address, tls=nobody) == ""
+        reason = await call_error(transport, address, "Peer/Exchange", tls=nobody)
         assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_plain="accepted") as node:
-        assert await asked(transport, node.config.listen) == ""
-        assert await asked(transport, node.config.listen, tls=ann) == ""
+        assert await call_error(transport, node.config.listen) == ""
+        assert await call_error(transport, node.config.listen, tls=ann) == ""
 
 
 async def ask(
@@ -153,7 +155,7 @@ async def test_renewed_certificates_are_loaded_without_closing_streams(
 ) -> None:
     monkeypatch.setattr("kvorum_proto.net.tls.RELOAD_CHECK_SECONDS", 0.0)
 
-    async def tell(call: ServicerContext) -> None:
+    async def handle(call: ServicerContext) -> None:
         seen.append(call.caller)
         while isinstance(frame := await call.read(), bytes):
             await call.write(frame)
@@ -161,7 +163,7 @@ async def test_renewed_certificates_are_loaded_without_closing_streams(
     seen: list[RemoteCaller] = []
     ann = Tls(authority.user("ann"))
     server = Tls(authority.node("n1", file="server"))
-    async with listening({"Test/Tell": tell}, tls=server) as address:
+    async with listening({"Test/Tell": handle}, tls=server) as address:
         first = await stream.dial(address, "Test/Tell", tls=ann, token="abc")
         await first.write(b"a")
         assert await first.read() == b"a"
@@ -209,21 +211,21 @@ async def test_intermediate_ca_as_trust_anchor_excludes_its_siblings(
     ours, theirs = (Authority(tmp_path / name, name, root) for name in ("ours", "theirs"))
     ann, impostor = ours.user("ann"), dataclasses.replace(theirs.user("ann"), ca=ours.ca)
     async with serving(ours.node("n1")) as node:
-        assert await asked(transport, node.config.listen, tls=Tls(ann)) == ""
-        assert await asked(transport, node.config.listen, tls=Tls(impostor)) != ""
+        assert await call_error(transport, node.config.listen, tls=Tls(ann)) == ""
+        assert await call_error(transport, node.config.listen, tls=Tls(impostor)) != ""
     async with serving(theirs.node("n1")) as node:
-        assert "unknown CA" in await asked(transport, node.config.listen, tls=Tls(ann))
+        assert "unknown CA" in await call_error(transport, node.config.listen, tls=Tls(ann))
 
 
 async def test_each_plaintext_host_is_reported_once(authority: Authority) -> None:
-    async def tell(call: ServicerContext) -> None:
+    async def handle(call: ServicerContext) -> None:
         await call.read()
         await call.write(b"done")
 
     hosts: list[str] = []
-    admission = TlsPolicy(speaks_tls=True, plain_hosts=PlainHosts(hosts.append))
+    tls_policy = TlsPolicy(is_enabled=True, plain_hosts=PlainHosts(hosts.append))
     tls = Tls(authority.node("n1"))
-    async with listening({"Test/Tell": tell}, tls=tls, admission=admission) as address:
+    async with listening({"Test/Tell": handle}, tls=tls, tls_policy=tls_policy) as address:
         for client in (tls, None, None):
             opened = await stream.dial(address, "Test/Tell", tls=client)
             await opened.write(b"")

@@ -11,9 +11,9 @@ from kvorum_server.transport.unauthenticated import (
 class Crowd:
     """Named unauthenticated connections in a tracker with small limits."""
 
-    def __init__(self, *, files_max: int = 100, strangers_max: int = 4, bytes_max: int = 100):
+    def __init__(self, *, files_max: int = 100, count_max: int = 4, bytes_max: int = 100):
         self.books = UnauthenticatedConnections(
-            files_max=files_max, strangers_max=strangers_max, bytes_max=bytes_max
+            files_max=files_max, count_max=count_max, bytes_max=bytes_max
         )
         self.people: dict[str, UnauthenticatedConnection] = {}
 
