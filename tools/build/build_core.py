@@ -43,7 +43,8 @@ MODULES = (
     *("storage/segment", "storage/wal"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
-    *("gateway/direct_calls", "gateway/limits", "gateway/local_reads", "gateway/requests"),
+    *("gateway/direct_calls", "gateway/limits", "gateway/local_requests"),
+    *("gateway/requests", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
     *("gateway/subscription", "gateway/watch_call"),
 )
 

@@ -229,20 +229,9 @@ class RequestStreams:
                 raise BadFrame(
                     "a batch of commands has no request ids; send one id for each command"
                 )
-            urgent = proposal.urgent
-            if urgent:
-                is_admitted = self._shares.take(
-                    number, len(ids), len(ids) * each_bytes, urgent=True
-                )
-            else:
-                is_admitted = not self.engine_is_behind and self._admit(
-                    number, len(ids), len(ids) * each_bytes
-                )
-            if is_admitted:
-                self._post(
-                    Proposed(number, proposal.group, ids, proposal.commands, urgent, identity)
-                )
-            else:
+            commands, urgent = proposal.commands, proposal.urgent
+            proposed = Proposed(number, proposal.group, ids, commands, urgent, identity)
+            if not self.propose(proposed, len(ids) * each_bytes):
                 self._reject_busy(stream, proposal.group, ids, each_bytes)
         for inquiry in inquiries:
             ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
@@ -254,6 +243,17 @@ class RequestStreams:
             queried = Queried(number, inquiry.group, ids, queries, identity)
             if ids and not self.query(queried, len(ids) * each_bytes):
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
+
+    def propose(self, proposed: Proposed, size_bytes: int) -> bool:
+        """Pass commands to the ReplicaManager, or return False if the node is overloaded."""
+        number, count = proposed.connection, len(proposed.ids)
+        if proposed.urgent:
+            is_admitted = self._shares.take(number, count, size_bytes, urgent=True)
+        else:
+            is_admitted = not self.engine_is_behind and self._admit(number, count, size_bytes)
+        if is_admitted:
+            self._post(proposed)
+        return is_admitted
 
     def query(self, queried: Queried, size_bytes: int) -> bool:
         """Pass read queries to the ReplicaManager, or return False if the node is overloaded."""

@@ -1,8 +1,9 @@
 """Serves Get and the writes of ``kvorum.v1.Store`` without a task, future or timer per call.
 
-A call becomes a request in the dispatcher of its user's client, and is itself that request's
-promise. At the end of the loop iteration the dispatcher sends one frame per leader, for all
-connections. It also retries until the deadline, within a session, so a write is applied once.
+If this node leads the partition, the request goes straight to its replica (``local_requests.py``).
+Otherwise, or if that attempt fails, it goes to the dispatcher of the user's client, and the call is
+the request's promise. The dispatcher sends one frame per leader and loop iteration, for all
+connections, and retries until the deadline. Writes use a session, so each is applied once.
 """
 
 import asyncio
@@ -15,13 +16,19 @@ from google.protobuf.message import Message
 from kvorum import KvorumError, UnknownOutcome
 from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.route import Route
+from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
 from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.limits import Limits
-from kvorum_server.gateway.local_reads import SWEEP_SECONDS, WAIT_SECONDS_MAX, LocalReads
+from kvorum_server.gateway.local_requests import (
+    SWEEP_SECONDS,
+    WAIT_SECONDS_MAX,
+    LocalRequests,
+    payload_of,
+)
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.gateway.requests import (
     GET,
@@ -40,6 +47,9 @@ from kvorum_server.transport.http2.task_call import Tasks
 TXN_RESULT_BYTES_MAX: Final = 4 << 20
 """The default limit of gRPC clients for a received message."""
 
+LOCAL_WRITE_BYTES_MAX: Final = 64 << 10
+"""Larger writes gain little from the direct path, and the dispatcher checks their size."""
+
 CANCELLED_SECONDS: Final = 2.0
 """How long a cancelled call keeps its share while it waits for the leader's response."""
 
@@ -57,7 +67,7 @@ class Requester:
         origin: str,
         *,
         clients: UserClients,
-        reads: LocalReads,
+        local: LocalRequests,
         limits: Limits,
         tasks: Tasks,
         level: Callable[[], int],
@@ -67,7 +77,7 @@ class Requester:
         self.identity = identity
         self.origin = origin
         self.clients = clients
-        self.reads = reads
+        self.local = local
         self.limits = limits
         self.tasks = tasks
         self.level = level
@@ -91,6 +101,8 @@ class DirectCall(ABC):
         self._requester = requester
         self._call = call
         self._has_share = self._is_done = False
+        self._is_local = False
+        """Whether the request waits for a replica on this node instead of the dispatcher."""
         self._caller: Caller | None = None
         self._request: Request | None = None
         self._task: asyncio.Task[None] | None = None
@@ -107,6 +119,10 @@ class DirectCall(ABC):
         """Send this call's request to the cluster through `caller`, the user's client library
         connection. `caller` must already know the partition table.
         """
+
+    @abstractmethod
+    def _forward(self, error: wire.Error) -> None:
+        """Send the request through the client library after the local attempt's `error`."""
 
     def _is_ready(self, caller: Caller) -> bool:
         return caller.dispatcher.table is not None
@@ -136,13 +152,14 @@ class DirectCall(ABC):
 
     def cancelled(self) -> None:
         """Abandon the request. If it was already sent, it counts as in flight until answered."""
+        if self._is_local:
+            return
         request = self._request
         if request is not None and not self._is_done and request.carriers:
             now = self._requester.loop.time()
             request.deadline = min(request.deadline, now + CANCELLED_SECONDS)
             return
-        if request is not None and self._caller is not None:
-            self._caller.dispatcher.give_up(request)
+        self._give_up()
         if self._task is not None:
             self._task.cancel()
         self._release()
@@ -163,7 +180,36 @@ class DirectCall(ABC):
         self._release()
         self._call.finish(*ending_for(error))
 
+    # --- LocalRequest ---
+
+    def rejected(self, error: wire.Error) -> None:
+        """Retry through the client library, after the local replica has failed with `error`."""
+        self._is_local = False
+        try:
+            if self._call.is_over:
+                self.cancelled()
+            elif error.code == wire.PERMISSION_DENIED:  # another attempt would be audited again
+                raise from_wire(error)
+            else:
+                self._forward(error)
+        except KvorumError as failure:
+            self._give_up()
+            self.set_exception(failure)
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether to stop waiting for the local replica and forward the request.
+
+        The wait ends before the call's deadline, so that the client library can still report a
+        timeout with its reason.
+        """
+        call = self._call
+        return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
+
     # --- Shared steps ---
+
+    def _give_up(self) -> None:
+        if self._request is not None and self._caller is not None:
+            self._caller.dispatcher.give_up(self._request)
 
     def _release(self) -> None:
         self._is_done, self._request = True, None
@@ -217,7 +263,6 @@ class GetCall(DirectCall):
         super().__init__(requester, call)
         self._message = b""
         self._query: wire.Query
-        self._is_local = False
 
     def _start(self, message: bytes) -> None:
         requester, request = self._requester, parse(api.GetRequest, message)
@@ -225,7 +270,9 @@ class GetCall(DirectCall):
         self._message, self._query = message, get_query(request, is_stale)
         if requester.origin:
             self._query.origin = requester.origin
-        self._is_local = requester.reads.start(self, key, self._query, is_stale, requester.identity)
+        self._is_local = requester.local.add_query(
+            self, key, self._query, is_stale, requester.identity
+        )
         if not self._is_local:
             self._send()
 
@@ -237,18 +284,11 @@ class GetCall(DirectCall):
         timeout = self._timeout(now)
         self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
 
-    def cancelled(self) -> None:
-        """Abandon the Get because its call was cancelled. Do nothing if a replica on this node
-        already has the query, because its response will end the Get.
-        """
-        if not self._is_local:
-            super().cancelled()
-
     def set_result(self, response: Message) -> None:
         """Handle the `response` to a Get that was sent through the client library."""
-        self.answered(response.SerializeToString())
+        self._respond(response.SerializeToString())
 
-    def answered(self, response: bytes) -> None:
+    def _respond(self, response: bytes) -> None:
         """Send the encoded `response`. If the connection has too much unsent data, discard the
         response instead, and repeat the Get once there is capacity.
         """
@@ -260,25 +300,12 @@ class GetCall(DirectCall):
             self._is_done, self._request = True, None
             call.wait_for_capacity(len(response))
 
-    def forward(self) -> None:
-        """See ``LocalRead``."""
-        self._is_local = False
-        if self._call.is_over:
-            self._release()
-            return
-        try:
-            self._send()
-        except KvorumError as error:
-            self.set_exception(error)
+    def succeeded(self, result: bytes) -> None:
+        """See ``LocalRequest``."""
+        self._respond(payload_of(result))
 
-    def is_overdue(self, now: float) -> bool:
-        """Return whether to stop waiting for the local replica and forward the read.
-
-        The wait ends before the call's deadline, so that the client library can still report a
-        timeout with its reason.
-        """
-        call = self._call
-        return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
+    def _forward(self, error: wire.Error) -> None:
+        self._send()
 
     def writable(self) -> None:
         """Retry the Get, now that the connection has capacity for the response.
@@ -299,10 +326,12 @@ class WriteCall(DirectCall):
         self._method = method
         self._batch = wire.CommandBatch()
         self._key: bytes | None = None
+        self._size_bytes = 0
         self._has_request_id = False
 
     def _start(self, message: bytes) -> None:
         request: Any = parse(self._method.request, message)
+        self._size_bytes = len(message)
         command = self._batch.submissions.add()
         self._key = self._method.fill(command, request)
         if request.request_id:
@@ -343,6 +372,45 @@ class WriteCall(DirectCall):
         if self._has_request_id:
             command.encode_alone(repeatable=True)
         self._dispatch(caller, command)
+
+    def _dispatch(self, caller: Caller, request: Request) -> None:
+        assert isinstance(request, CommandCall)
+        requester, route = self._requester, request.route
+        if self._size_bytes <= LOCAL_WRITE_BYTES_MAX and requester.local.leads(route.group):
+            request.sent_at = now = requester.loop.time()
+            session = route.session
+            # The dispatcher opens a session if there is none.
+            if not request.encoded and session and session.usable(now) and session.has_capacity():
+                request.encode_with(session)
+            if request.encoded:
+                self._request, self._is_local = request, True
+                requester.local.add_command(self, route.group, request.encoded, requester.identity)
+                return
+        super()._dispatch(caller, request)
+
+    def succeeded(self, result: bytes) -> None:
+        """See ``LocalRequest``."""
+        command, self._is_local = self._request, False
+        assert isinstance(command, CommandCall)
+        if command.session is not None:
+            command.session.answered(command.sequence, command.sent_at)
+        if self._method.decoder.arm == "txn":
+            self.set_result(command.decode(wire.Result.FromString(result)))
+        else:
+            self._release()
+            self._call.respond(payload_of(result))
+
+    def _forward(self, error: wire.Error) -> None:
+        command = self._request
+        assert isinstance(command, CommandCall)
+        assert self._caller is not None
+        command.uncertain = error.code == wire.UNCERTAIN
+        try:
+            self._caller.submit(command)
+        except KvorumError as failure:
+            if command.uncertain:
+                raise UnknownOutcome(f"the write may or may not be applied: {failure}") from None
+            raise
 
     def set_result(self, response: Message) -> None:
         """Send `response`. If it has truncated txn reads, fetch the rest of them first."""

@@ -25,7 +25,7 @@ from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
 from kvorum_server.gateway.direct_calls import GetCall, Requester, WriteCall
 from kvorum_server.gateway.limits import Limits
-from kvorum_server.gateway.local_reads import LocalReads
+from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
@@ -91,7 +91,7 @@ class Gateway:
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)
         """The gateway as the caller of its own node."""
-        self._reads = LocalReads(node.manager, node.clients, node.sessions, self._own_caller)
+        self._local = LocalRequests(node.manager, node.clients, node.sessions, self._own_caller)
         self._limits = Limits(node.config)
         self._streaming: dict[tuple[str, RemoteCaller, bool], dict[TaskCall, None]] = {}
         """The streaming calls, by method, caller and whether they started without auth."""
@@ -138,7 +138,7 @@ class Gateway:
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
-        self._reads.close()
+        self._local.close()
         await self._clients.close()
 
     # --- Clients ---
@@ -182,7 +182,7 @@ class Gateway:
             self._guard.identity(caller),
             self._origin(caller) if may_be_audited else "",
             clients=self._clients,
-            reads=self._reads,
+            local=self._local,
             limits=self._limits,
             tasks=self._tasks,
             level=self._level,

@@ -65,7 +65,7 @@ class UserClients:
         idle = [
             key
             for key, client in self._clients.items()
-            if client not in self._in_use and not client.caller.dispatcher.pending.calls
+            if client not in self._in_use and not _has_requests(client)
         ]
         for key in idle[: max(0, len(self._clients) + 1 - USERS_MAX)]:
             closing = asyncio.ensure_future(self._clients.pop(key).close())
@@ -77,3 +77,11 @@ class UserClients:
         self._is_closed = True
         clients, self._clients = self._clients, OrderedDict()
         await asyncio.gather(*self._closing, *(client.close() for client in clients.values()))
+
+
+def _has_requests(client: NodeClient) -> bool:
+    """Return whether requests wait in the client's dispatcher or use one of its sessions."""
+    dispatcher = client.caller.dispatcher
+    return bool(dispatcher.pending.calls) or any(
+        session.waiting for _, session in dispatcher.open_sessions()
+    )

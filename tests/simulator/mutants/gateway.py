@@ -8,21 +8,21 @@ from kvorum._io.caller import Caller
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway import statuses
-from kvorum_server.gateway.direct_calls import DirectCall, GetCall
+from kvorum_server.gateway.direct_calls import DirectCall, GetCall, WriteCall
 from kvorum_server.gateway.subscription import Position, Subscription
 from kvorum_server.transport.status import Status
 
 
 def retry_grpc_write_without_session(patch: pytest.MonkeyPatch) -> None:
     """The gateway retries a gRPC write without a session, so it can be applied twice."""
-    original = DirectCall._dispatch
+    original = WriteCall._dispatch
 
     def dispatch(self: DirectCall, caller: Caller, request: Request) -> None:
         if isinstance(request, CommandCall):
             request.encode_alone(repeatable=True)
         original(self, caller, request)
 
-    patch.setattr(DirectCall, "_dispatch", dispatch)
+    patch.setattr(WriteCall, "_dispatch", dispatch)
 
 
 def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:

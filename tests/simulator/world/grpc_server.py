@@ -100,7 +100,7 @@ class GrpcServer:
             "reply bytes": replies.unsent_bytes,
             "backlogged connections": replies.backlogged_connections,
             "calls": limits._calls.requests,
-            "local reads": len(self._gateway._reads._pending),
+            "local requests": len(self._gateway._local._pending),
             "watches": limits.watches._shares.requests,
             "users with watches": len(limits.watches._by_user),
             "subscriptions": len(self._core.watches._subscribers),

@@ -18,7 +18,7 @@ from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.events import Queried
 from kvorum_server.gateway.direct_calls import TXN_RESULT_BYTES_MAX
-from kvorum_server.gateway.local_reads import WAIT_SECONDS_MAX
+from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.requests import parse
 from kvorum_server.node.node import Node
@@ -89,7 +89,7 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
     async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
         sessions, post = store.node.core.sessions, store.node.core.post
-        reads, dropped = store.node.gateway._reads, []
+        reads, dropped = store.node.gateway._local, []
 
         def drop_local_queries(event: Any) -> None:
             is_local = isinstance(event, Queried) and event.connection == reads._stream
@@ -102,6 +102,32 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
         assert len(dropped) == 1
         assert loop.time() - began_at >= WAIT_SECONDS_MAX
         assert not reads._pending
+
+
+async def test_write_whose_local_result_is_lost_is_forwarded_and_applied_once(
+    tmp_path: Path,
+) -> None:
+    increment = api.IncrementRequest(key=b"n")
+    async with serving(tmp_path) as store:
+        assert (await store.call(increment, wire.IncrementResult)).value == 1  # opens the session
+        lost: list[Any] = []
+        store.node.core.sessions._subscribers[store.node.gateway._local._stream] = lost.append
+        assert (await store.call(increment, wire.IncrementResult)).value == 2
+        assert len(lost) == 1
+        client = store.node.gateway._clients.get(None, None)
+        assert (await client.get("n")).value == b"2"
+        assert [one.waiting for _, one in client.caller.dispatcher.open_sessions()] == [0]
+
+
+async def test_rejected_local_write_reports_its_error_and_frees_its_sequence_number(
+    tmp_path: Path,
+) -> None:
+    async with serving(tmp_path) as store:
+        await store.put(b"k", b"text")
+        call = store.call(api.IncrementRequest(key=b"k"), wire.IncrementResult)
+        assert (await call.trailing_metadata())["kvorum-error"] == "NOT_AN_INTEGER"
+        dispatcher = store.node.gateway._clients.get(None, None).caller.dispatcher
+        assert [session.waiting for _, session in dispatcher.open_sessions()] == [0]
 
 
 async def test_concurrent_puts_share_log_entries_and_one_session(tmp_path: Path) -> None:
