@@ -38,6 +38,12 @@ class Row:
     cluster: str = "kvorum"
     baseline: str = "etcd"
 
+    @property
+    def programs(self) -> set[str]:
+        """The load generators and the baseline. The SDK cannot call etcd, so Go does."""
+        needs_go = (self.generator, self.baseline) == ("sdk", "etcd")
+        return {self.generator, self.baseline, *(["go"] if needs_go else [])}
+
 
 ROWS = (
     *(
@@ -54,6 +60,7 @@ ROWS = (
         for tool in ("h2load", "go")
     ),
     Row("transport-put-1-sdk", "put", 1, "sdk", cluster="grpc", baseline="kvorum"),
+    *(Row(f"frames-put-{count}-sdk", "put", count, "sdk") for count in (256, 1)),
 )
 
 
@@ -62,7 +69,7 @@ def select(patterns: Sequence[str]) -> list[Row]:
 
     Raise ValueError for a pattern that matches no row.
 
-    >>> [row.name for row in select(["get-leader-go", "sdk"])]
+    >>> [row.name for row in select(["get-leader-go", "transport"])]
     ['get-leader-256-go', 'get-leader-1-go', 'transport-put-1-sdk']
     """
     selected: set[Row] = set()
@@ -85,7 +92,7 @@ async def measure(
     """Measure the `rows` whose programs are installed. `log` receives progress messages."""
     missing = {"h2load": h2load.missing(), "go": grpc_go.missing(), "etcd": EtcdSystem.missing()}
     for name, reason in missing.items():
-        runnable = [row for row in rows if not reason or name not in (row.generator, row.baseline)]
+        runnable = [row for row in rows if not reason or name not in row.programs]
         if runnable != list(rows):
             log(f"skipping {len(rows) - len(runnable)} rows: {reason}")
         rows = runnable
@@ -138,7 +145,7 @@ class _Clusters:
     async def run(self, row: Row, name: str) -> Measurement:
         """Run one round of `row` against the cluster `name`."""
         job = self._settings.job(row.operation, row.in_flight, self._systems[name].processes)
-        if row.generator == "sdk":
+        if row.generator == "sdk" and name != "etcd":
             return await self._sdk_clients[name].run(job)
         endpoint = await self._endpoint(name, at_leader=row.at_leader)
         if row.generator == "h2load":
