@@ -1,6 +1,7 @@
 """The user that a client acts as while auth is enabled, and passwords and signing keys change."""
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -13,8 +14,10 @@ from kvorum._cluster.identity import IdentityMethods
 from kvorum_cli.main import run
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
+from kvorum_server.gateway.user_clients import USERS_MAX
 from tests.kit.cluster import PATIENCE_SECONDS, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
+from tests.kit.store_stub import ending_of, start_call
 
 
 @pytest.fixture
@@ -146,6 +149,19 @@ async def test_rotating_the_key_ends_tokens_but_not_passwords_or_certificates(
         while not (changes := (await by_certificate.read()).changes):
             continue
         assert changes[0].item.value == b"1"
+
+
+async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(
+    cluster: GuardedCluster,
+) -> None:
+    names = [f"user{number}" for number in range(2 * USERS_MAX)]
+    async with cluster.certified("root") as root, contextlib.AsyncExitStack() as stack:
+        await asyncio.gather(*(root.add_user(name, roles=["team"]) for name in names))
+        channels = [await stack.enter_async_context(grpc_channel(cluster, name)) for name in names]
+        await asyncio.gather(*(channel.channel_ready() for channel in channels))
+        for _ in range(3):
+            calls = [start_call(channel, api.PutRequest(key=b"team/a")) for channel in channels]
+            assert {await ending_of(call) for call in calls} == {("OK", None)}
 
 
 async def test_store_watch_from_before_auth_ends_with_a_retryable_status(

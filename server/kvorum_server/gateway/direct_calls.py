@@ -244,7 +244,7 @@ class DirectCall(ABC):
 
         async def run() -> None:
             try:
-                with requester.clients.using(requester.identity), on_behalf_of(requester.origin):
+                with on_behalf_of(requester.origin):
                     await step
             except KvorumError as error:
                 self.set_exception(error)
@@ -254,6 +254,9 @@ class DirectCall(ABC):
 
         self._task = requester.tasks.start(self._call, run())
         self._task.add_done_callback(lambda _: step.close())  # it may never have started
+        # Another user's call may close idle clients before the task starts.
+        assert self._caller is not None
+        requester.clients.keep_open(self._caller, self._task)
 
 
 class GetCall(DirectCall):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
 from kvorum import ClientClosed
+from kvorum._io.caller import Caller
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.node_client import NodeClient
 
@@ -31,7 +32,7 @@ class UserClients:
     def __init__(self, create: Callable[[Identity | None], NodeClient]) -> None:
         self._create = create
         self._clients: OrderedDict[ClientKey, NodeClient] = OrderedDict()
-        self._in_use: Counter[NodeClient] = Counter()
+        self._in_use: Counter[Caller] = Counter()
         self._closing: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
@@ -53,19 +54,27 @@ class UserClients:
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:
         """Yield a user's client, which stays open during the block. Raise ClientClosed."""
         client = self.get(key_of(identity), identity)
-        self._in_use[client] += 1
+        self._in_use[client.caller] += 1
         try:
             yield client
         finally:
-            self._in_use[client] -= 1
-            if not self._in_use[client]:
-                del self._in_use[client]
+            self._release(client.caller)
+
+    def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
+        """Keep the client of `caller` open from now until `task` has ended."""
+        self._in_use[caller] += 1
+        task.add_done_callback(lambda _: self._release(caller))
+
+    def _release(self, caller: Caller) -> None:
+        self._in_use[caller] -= 1
+        if not self._in_use[caller]:
+            del self._in_use[caller]
 
     def _close_idle(self) -> None:
         idle = [
             key
             for key, client in self._clients.items()
-            if client not in self._in_use and not _has_requests(client)
+            if client.caller not in self._in_use and not _has_requests(client)
         ]
         for key in idle[: max(0, len(self._clients) + 1 - USERS_MAX)]:
             closing = asyncio.ensure_future(self._clients.pop(key).close())
