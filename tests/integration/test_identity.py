@@ -17,7 +17,7 @@ from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_server.gateway.user_clients import USERS_MAX
 from tests.kit.cluster import PATIENCE_SECONDS, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
-from tests.kit.store_stub import ending_of, start_call
+from tests.kit.store_stub import ending_of, read_changes, start_call
 
 
 @pytest.fixture
@@ -172,6 +172,23 @@ async def test_store_watch_from_before_auth_ends_with_a_retryable_status(
         watch = await store_watch(channel)
         await root.enable_auth()
         assert await watch.code() is grpc.StatusCode.UNAVAILABLE
+
+
+async def test_store_watch_from_before_auth_gets_no_later_changes(cluster: GuardedCluster) -> None:
+    async with (
+        cluster.certified("root") as root,
+        cluster.certified("nothing") as nothing,
+        grpc_channel(cluster, "nothing") as channel,
+    ):
+        await root.disable_auth()
+        async with nothing.watch("team/a") as framed:
+            watch = await store_watch(channel)
+            await root.enable_auth()
+            with pytest.raises(PermissionDenied):
+                await next_value(framed)
+        await root.put("team/a", "secret")
+        with pytest.raises(grpc.aio.AioRpcError, match="auth was enabled"):
+            await read_changes(watch, 1)
 
 
 async def test_auth_enable_rejects_lockouts_and_changes_nothing(

@@ -96,6 +96,8 @@ class WatchStreams:
         self._streams = streams
         self._open: dict[int, WatchStream] = {}
         self._subscribers: dict[int, Callable[[Watched], None]] = {}
+        self.revalidate_subscribers: Callable[[], None] = lambda: None
+        """Set by the owner of the in-process subscribers, which knows their credentials."""
 
     def open(self, caller: RemoteCaller) -> WatchStream:
         """Create and register a stream."""
@@ -132,6 +134,7 @@ class WatchStreams:
         """Revalidate the user of every stream after the accounts have changed."""
         for stream in list(self._open.values()):
             stream.revalidate()
+        self.revalidate_subscribers()
 
     def forget(self, number: int) -> None:
         """Unregister a stream."""

@@ -97,6 +97,7 @@ class Gateway:
         """The streaming calls, by method, caller and whether they started without auth."""
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
+        node.watches.revalidate_subscribers = self._check_credentials
         streams = Streams(node.watches, node.config)
         handlers: dict[str, Callable[..., CallHandler]] = {
             "Get": GetCall,
@@ -233,7 +234,13 @@ class Gateway:
     def _schedule_check(self) -> None:
         if self._timer is None and self._streaming:
             loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_credentials)
+            self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_periodically)
+
+    def _check_periodically(self) -> None:
+        """Detect expired tokens, which involve no change of the accounts."""
+        self._timer = None
+        self._check_credentials()
+        self._schedule_check()
 
     def _check_credentials(self) -> None:
         for (method, caller, is_anonymous), contexts in list(self._streaming.items()):
@@ -248,8 +255,6 @@ class Gateway:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
                 for context in list(contexts):
                     context.interrupt(status_of(error), error.message, [code])
-        self._timer = None
-        self._schedule_check()
 
 
 def reachable(listen: str) -> str:
