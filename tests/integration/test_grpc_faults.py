@@ -278,6 +278,33 @@ async def test_watch_on_a_node_without_the_partition_survives_its_sources(tmp_pa
                 assert not message.changes
 
 
+async def tags_by_node(cluster: Cluster) -> list[bytes]:
+    """Return a hash tag for each node, in a cluster where each partition has one replica."""
+    async with cluster.client() as kv:
+        tags = [b"{%d}" % number for number in range(20)]
+        by_address = {(await kv.partition_of(tag)).replicas[0]: tag for tag in tags}
+    return [by_address[node.address] for node in cluster.nodes]
+
+
+async def test_busy_watch_advances_the_position_of_a_quiet_relayed_partition(
+    tmp_path: Path,
+) -> None:
+    options = ["--partitions", "2", "--replicas", "1", "--watch-progress-interval-ms", "1000"]
+    async with running_cluster(tmp_path, 2, options=options) as cluster, cluster.client() as kv:
+        local, relayed = await tags_by_node(cluster)
+        group = (await kv.partition_of(relayed)).group
+        async with connect(cluster.nodes[0].address) as channel:
+            watch = await start_watch(channel, api.WatchRequest(prefix=b"k"))
+            await kv.put(b"other" + relayed, "")
+            newest = await kv.current_revision(group=group)
+
+            async def has_advanced() -> bool:
+                await kv.put(b"k" + local, "")
+                return bool((await watch.read()).resume[group] > newest)
+
+            await eventually(has_advanced, "the relayed partition has advanced")
+
+
 class Network:
     """TCP forwarders in front of the nodes, which drop the connections that ``blocks`` selects.
 

@@ -57,6 +57,7 @@ class WatchCall:
             try:
                 while not self._detached.done():
                     self._subscription.check_relays(silence_seconds_max)
+                    self._subscription.refresh_positions()
                     self._send_progress_if_quiet()
                     await asyncio.wait((self._detached,), timeout=progress_seconds / 2)
             finally:
@@ -69,7 +70,6 @@ class WatchCall:
 
     def _send_progress_if_quiet(self) -> None:
         if self._is_quiet and self._call.can_send(0):
-            self._subscription.refresh_positions()
             self._call.send(self._resume())
         self._is_quiet = True
 
