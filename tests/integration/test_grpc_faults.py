@@ -16,6 +16,7 @@ from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.peer_pb2 import PeerHello
+from kvorum_server.gateway.store import PAGES_PER_NODE
 from tests.kit.cluster import (
     UNREACHABLE,
     Cluster,
@@ -303,6 +304,20 @@ async def test_busy_watch_advances_the_position_of_a_quiet_relayed_partition(
                 return bool((await watch.read()).resume[group] > newest)
 
             await eventually(has_advanced, "the relayed partition has advanced")
+
+
+async def test_scans_of_an_unavailable_partition_do_not_delay_other_scans(tmp_path: Path) -> None:
+    options = ["--partitions", "2", "--replicas", "1"]
+    async with running_cluster(tmp_path, 2, options=options) as cluster:
+        available, unavailable = await tags_by_node(cluster)
+        cluster.nodes[1].kill()
+        async with connect(cluster.nodes[0].address) as channel:
+            request = api.ScanRequest(prefix=unavailable)
+            waiting = [start_call(channel, request) for _ in range(2 * PAGES_PER_NODE)]
+            for _ in range(2):
+                scan = start_call(channel, api.ScanRequest(prefix=available))
+                assert await ending_of(scan) == ("OK", None)
+            assert not any(call.done() for call in waiting)
 
 
 class Network:

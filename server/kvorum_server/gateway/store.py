@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from kvorum import InvalidRequest, Item, LeaseNotFound
 from kvorum._core.scan import Paged
+from kvorum._operations import range_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_server.clients.watch_streams import WatchStreams
@@ -29,7 +30,13 @@ Even with one more item of 1 MiB, it stays below the 4 MiB that most clients acc
 PAGE_BYTES = 1 << 20
 PAGES_PER_CONNECTION = 8
 PAGES_PER_NODE = 16
-"""The pages that are read concurrently. The reply budget counts them only later."""
+"""The pages that are read concurrently per source. The reply budget counts them only later."""
+
+PageSource: TypeAlias = tuple[tuple[int, ...], bool]
+"""The partitions of a scan, and whether it allows stale reads.
+
+Each source has its own limits, so that scans that wait for a missing leader do not delay others.
+"""
 
 Serve: TypeAlias = Callable[[Requester, NodeClient, bytes, TaskCall], Awaitable[None]]
 LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
@@ -47,8 +54,8 @@ class Streams:
         self._progress_seconds = config.watch_progress_interval_ms / 1000
         self._silence_seconds_max = config.watch_silence_ms_max / 1000
         self._encoder = EventEncoder(encode_changes)
-        self._page_slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
-        self._node_slots = asyncio.Semaphore(PAGES_PER_NODE)
+        self._page_slots = WeakValueDictionary[tuple[str, PageSource], asyncio.Semaphore]()
+        self._node_slots: dict[PageSource, asyncio.Semaphore] = {}
 
     async def scan(
         self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
@@ -59,10 +66,11 @@ class Streams:
         with requester.limits.scans.hold(requester.connection, requester.identity):
             request = parse(api.ScanRequest, message)
             is_stale = request.HasField("max_staleness_ms")
+            start, end, prefix = request.start or None, request.end or None, request.prefix or None
             items = client.scan(
-                request.start or None,
-                request.end or None,
-                prefix=request.prefix or None,
+                start,
+                end,
+                prefix=prefix,
                 limit=request.limit,
                 reverse=request.reverse,
                 keys_only=request.keys_only,
@@ -71,7 +79,9 @@ class Streams:
                 timeout=_page_timeout(context),
             )
             assert isinstance(items, Paged)
-            await self._send_pages(items, _items_message, requester, context)
+            table = await client.caller.table("scan", _page_timeout(context))
+            source = (table.groups_of_range(*range_of(start, end, prefix)), is_stale)
+            await self._send_pages(items, source, _items_message, requester, context)
 
     async def watch(
         self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
@@ -99,7 +109,8 @@ class Streams:
             if request.present:
                 await context.write(b"")
                 present = Paged(watch._items_before(starts))
-                await self._send_pages(present, _puts_message, requester, context)
+                source = (tuple(sorted(starts)), False)
+                await self._send_pages(present, source, _puts_message, requester, context)
             watch._wanted.origin = requester.origin
             subscribe = partial(
                 Subscription,
@@ -118,6 +129,7 @@ class Streams:
     async def _send_pages(
         self,
         items: Paged[Item],
+        source: PageSource,
         message_of: Callable[[list[wire.Item]], Message],
         requester: Requester,
         context: TaskCall,
@@ -126,11 +138,12 @@ class Streams:
         capacity for it, so that a call does not keep a page in memory while it waits.
         """
         slots = self._page_slots.setdefault(
-            requester.connection, asyncio.Semaphore(PAGES_PER_CONNECTION)
+            (requester.connection, source), asyncio.Semaphore(PAGES_PER_CONNECTION)
         )
+        node_slots = self._node_slots.setdefault(source, asyncio.Semaphore(PAGES_PER_NODE))
         while True:
             await context.wait_for_capacity(PAGE_BYTES)
-            async with slots, self._node_slots:
+            async with slots, node_slots:
                 if not context.call.can_send(PAGE_BYTES):
                     continue
                 page = await anext(items.pages, None)
