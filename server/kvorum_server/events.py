@@ -57,7 +57,9 @@ class PeerDisconnected:
 
 @dataclass(slots=True)
 class Proposed:
-    """Commands of a client for one group: an encoded CommandBatch, one id per submission."""
+    """A client's commands for one Raft group. ``commands`` is an encoded CommandBatch, and ``ids``
+    has the request id of each command.
+    """
 
     connection: int
     group: GroupId

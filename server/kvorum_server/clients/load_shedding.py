@@ -92,7 +92,9 @@ class FairShareLimiter:
         )
 
     def _has_urgent_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
-        """Return whether urgent requests can be admitted. Their limit is twice the normal one."""
+        """Return whether urgent requests (lease renewals) can be admitted. Their limit is twice
+        that of other requests.
+        """
         total = self._total
         return self._has_capacity(connection, requests, size_bytes) or (
             total.requests + requests <= 2 * self._requests_max

@@ -20,7 +20,7 @@ REQUEST_BYTES_MAX = 4096
 
 
 class ReflectionService:
-    """Lists `services` and itself, and describes them."""
+    """The gRPC reflection service. It lists and describes the gRPC `services` and itself."""
 
     def __init__(self, services: Sequence[str]) -> None:
         _register_v1()

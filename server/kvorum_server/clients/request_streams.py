@@ -69,7 +69,7 @@ class RequestStream(ClientStream[Reply]):
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queue a reply, and close the stream if its outbox overflows."""
+        """Queue a reply, and close the stream if its queue of unsent replies exceeds its limit."""
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
@@ -194,7 +194,7 @@ class RequestStreams:
                 stream.request_write()
 
     def revalidate(self) -> None:
-        """Revalidate the user of every stream after the accounts have changed."""
+        """Check the credentials of every open stream again, after user accounts have changed."""
         for stream in list(self._open.values()):
             stream.revalidate()
 
@@ -245,7 +245,7 @@ class RequestStreams:
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
 
     def propose(self, proposed: Proposed, size_bytes: int) -> bool:
-        """Pass commands to the ReplicaManager, or return False if the node is overloaded."""
+        """Pass client commands to this node's replicas. Return False if the node is overloaded."""
         number, count = proposed.connection, len(proposed.ids)
         if proposed.urgent:
             is_admitted = self._shares.take(number, count, size_bytes, urgent=True)
@@ -256,7 +256,7 @@ class RequestStreams:
         return is_admitted
 
     def query(self, queried: Queried, size_bytes: int) -> bool:
-        """Pass read queries to the ReplicaManager, or return False if the node is overloaded."""
+        """Pass read queries to this node's replicas. Return False if the node is overloaded."""
         is_admitted = self._admit(queried.connection, len(queried.ids), size_bytes)
         if is_admitted:
             self._post(queried)
@@ -276,7 +276,9 @@ class RequestStreams:
 
 
 def _in_frames(replies: list[Reply]) -> Iterator[list[Reply]]:
-    """Split `replies` into frames, dividing a reply if its results do not fit in one."""
+    """Split `replies` into lists that each fit in one stream message (a frame). Divide a reply if
+    its results do not fit in one.
+    """
     frame: list[Reply] = []
     size = 0
     for reply in replies:

@@ -131,7 +131,7 @@ class WatchStreams:
         return sum(stream.waiting_bytes for stream in self._open.values())
 
     def revalidate(self) -> None:
-        """Revalidate the user of every stream after the accounts have changed."""
+        """Check the credentials of every open stream again, after user accounts have changed."""
         for stream in list(self._open.values()):
             stream.revalidate()
         self.revalidate_subscribers()

@@ -49,7 +49,8 @@ LOG_OVERRUN = 2
 
 
 class ConsensusCore:
-    """One replica of a group: the term, vote, log and commit index, which outlive any role.
+    """One replica of a Raft group. It holds the term, vote, log and commit index, which are kept
+    when the replica changes its role.
 
                      timeout: pre-vote          quorum of votes, all durable
         Follower ------------------> Candidate -----------------------------> Leader
@@ -203,7 +204,8 @@ class ConsensusCore:
 
     @property
     def log_time(self) -> int:
-        """The group's log time in milliseconds. It advances even without writes.
+        """The group's clock: the millisecond timestamp that the leader writes into log entries. It
+        advances even without writes.
 
         On the leader, this is the stamp for a new entry. On other replicas, it is the time from
         which they would continue as leader.
@@ -218,7 +220,9 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
-        """Record the log time from the current leader's heartbeat. Release 0.1 sends 0."""
+        """Record `log_time`, the group's clock (ms) as reported in the current leader's heartbeat.
+        Release 0.1 sends 0.
+        """
         self._leader_log_time = (self.term, log_time)
 
     def propose(
@@ -403,7 +407,8 @@ class ConsensusCore:
         return messages
 
     def ready(self) -> Ready:
-        """Drain and return the pending output, which may be empty.
+        """Return and clear the pending output, such as messages to send and entries to write or
+        apply. The output may be empty.
 
         A change of the commit index alone causes no write; it is saved with the next entries or
         term change. The saved commit index never exceeds the durable log, because a crash could
@@ -560,7 +565,9 @@ class ConsensusCore:
         self.commit = index
 
     def may_campaign(self) -> bool:
-        """Return whether this replica may start an election: it is a voter and not rebuilding."""
+        """Return whether this replica may start an election. It must be a voter, and must not be
+        waiting for its lost state machine to be restored.
+        """
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:

@@ -49,7 +49,9 @@ class Elections(Protocol):
         ...
 
     def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Handle a won election: become the leader, after recovering the log if necessary."""
+        """Handle a won election: become the leader. If the protocol requires it, first fetch
+        missing log entries from a voter.
+        """
         ...
 
 

@@ -56,7 +56,9 @@ class Follower:
         return self._fresh_at
 
     def tick(self) -> bool:
-        """Campaign if the election timeout has expired. A rebuilding replica waits longer."""
+        """Campaign if the election timeout has expired. A replica that has lost its state machine's
+        data waits longer.
+        """
         core = self.core
         timeout = core.timeout * (REBUILDING_WAIT_TIMEOUTS if core.rebuilding else 1)
         if core.elapsed < timeout or not core.has_vote():

@@ -322,7 +322,10 @@ class Leader:
         self._replication_due = True
 
     def _can_send(self, progress: Progress) -> bool:
-        """Return whether there are entries or a probe to send, and the window allows it."""
+        """Return whether an append request can be sent to the follower that `progress` tracks.
+        There must be new entries, or its log position must need probing. The limit on requests in
+        flight must also allow it.
+        """
         # Send nothing to a replica with a full disk while the others can commit without it. Its
         # remaining space is reserved for operations that free space.
         if progress.disk_full and self.health.quorum_has_space():
@@ -348,7 +351,8 @@ class Leader:
         progress: Progress,
         requests: dict[tuple[int, int], AppendRequest],
     ) -> None:
-        """Send as many entries as the window allows, in requests of up to ``append_bytes_max``.
+        """Send entries to `replica` until none are left or the limit on requests in flight is
+        reached. Each request holds up to ``append_bytes_max``.
 
         Followers at the same position share one request object through `requests`.
         """
@@ -381,7 +385,8 @@ class Leader:
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
     def _uninformed(self) -> Iterator[tuple[ReplicaId, int]]:
-        """Yield (follower, commit index) for followers with watches and a stale commit index.
+        """Yield (follower, commit index) for each follower that serves client watches and has not
+        been sent its latest commit index.
 
         Yield nothing while entries are in flight, since later appends carry the commit index, or
         before the leader has served its own clients. Followers without watches learn the index from

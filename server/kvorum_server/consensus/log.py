@@ -103,7 +103,7 @@ class Log:
 
     @property
     def last_stamp(self) -> int:
-        """Log time of the last entry, milliseconds."""
+        """The timestamp that the leader wrote into the last entry, in milliseconds."""
         return self._entries[-1].stamp if self._entries else self.start_stamp
 
     @property
@@ -121,7 +121,7 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the index, term, log time and configuration that precede the first entry."""
+        """Return the index, term, timestamp and configuration that precede the first entry."""
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )

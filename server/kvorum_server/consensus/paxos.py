@@ -182,7 +182,7 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Finish log recovery: become the leader if the votes still form a quorum.
+        """Become the leader after fetching missing log entries, if the votes still form a quorum.
 
         The replica's own vote has arrived, so the recovered log is durable.
         """

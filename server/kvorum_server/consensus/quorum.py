@@ -60,7 +60,9 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
 
 
 def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
-    """Return the voter sets that each need a quorum: two if joint, otherwise one."""
+    """Return the voter sets that each need a quorum: the new and the old set during a membership
+    change (joint consensus), otherwise one.
+    """
     if configuration.is_joint:
         return (configuration.voters, configuration.outgoing)
     return (configuration.voters,)

@@ -51,7 +51,7 @@ class ReadRounds:
 
     @property
     def has_reads(self) -> bool:
-        """Whether the round in flight has any reads."""
+        """Whether any linearizable reads wait for the round of heartbeats that is in flight."""
         return bool(self._in_flight)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:

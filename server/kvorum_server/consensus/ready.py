@@ -106,7 +106,9 @@ class ProposeRejection(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A summary of a consensus core's state for status pages, leader hints and tests."""
+    """A summary of one Raft replica's state, used for status pages, for directing clients to the
+    leader, and in tests.
+    """
 
     replica: ReplicaId
     role: Role

@@ -26,7 +26,9 @@ ANSWER_SECONDS_MAX = 2.0
 
 
 class DiscoveryIncomplete(Exception):
-    """Discovery is incomplete. The message is one line that states what is missing."""
+    """DNS discovery cannot yet find a cluster to join or create. The message is one line that
+    states what is missing.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +45,8 @@ class Found:
 
 
 async def find_cluster(config: Config, log: OperatorLog, dialler: NodeDialler) -> Found | None:
-    """Wait until discovery succeeds and return the result, or None after a stop signal.
+    """Wait until DNS discovery finds a cluster to join or create, and return the result. Return
+    None if the process receives a stop signal first.
 
     Nodes and DNS records may appear in any order. The lookup is retried every second, and each new
     reason for waiting is logged once.
@@ -76,7 +79,7 @@ async def _search(config: Config, log: OperatorLog, dialler: NodeDialler) -> Fou
 
 
 async def search(config: Config, dialler: NodeDialler) -> Found | None:
-    """Run discovery once. Return None if it is incomplete."""
+    """Look in DNS once for a cluster to join or create. Return None if neither is possible yet."""
     try:
         return await _discover(config, dialler)
     except DiscoveryIncomplete:

@@ -122,7 +122,9 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _forward(self, error: wire.Error) -> None:
-        """Send the request through the client library after the local attempt's `error`."""
+        """Send the request through the client library, after this node's replica has failed it with
+        `error`.
+        """
 
     def _is_ready(self, caller: Caller) -> bool:
         return caller.dispatcher.table is not None
@@ -148,7 +150,7 @@ class DirectCall(ABC):
         """See ``CallHandler``. Not called, because the request is not a stream."""
 
     def writable(self) -> None:  # noqa: B027 - optional
-        """See ``CallHandler``."""
+        """Handle the notification that the connection can send again. The default does nothing."""
 
     def cancelled(self) -> None:
         """Abandon the request. If it was already sent, it counts as in flight until answered."""
@@ -197,7 +199,8 @@ class DirectCall(ABC):
             self.set_exception(failure)
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether to stop waiting for the local replica and forward the request.
+        """Return whether to stop waiting for this node's replica, and send the request through the
+        client library instead.
 
         The wait ends before the call's deadline, so that the client library can still report a
         timeout with its reason.
@@ -304,7 +307,7 @@ class GetCall(DirectCall):
             call.wait_for_capacity(len(response))
 
     def succeeded(self, result: bytes) -> None:
-        """See ``LocalRequest``."""
+        """Respond to the call with `result`, the encoded Result from this node's replica."""
         self._respond(payload_of(result))
 
     def _forward(self, error: wire.Error) -> None:
@@ -392,7 +395,7 @@ class WriteCall(DirectCall):
         super()._dispatch(caller, request)
 
     def succeeded(self, result: bytes) -> None:
-        """See ``LocalRequest``."""
+        """Complete the call with `result`, the encoded Result from this node's replica."""
         command, self._is_local = self._request, False
         assert isinstance(command, CommandCall)
         if command.session is not None:

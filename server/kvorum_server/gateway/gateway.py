@@ -118,7 +118,8 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield the client for the caller's user, which all calls of that user share.
+        """Yield the ``AsyncClient`` that acts as the caller's user. All calls of that user share
+        it.
 
         Raise ClientClosed when the node stops.
         """

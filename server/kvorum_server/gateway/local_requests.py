@@ -55,7 +55,8 @@ class Batch:
 
 
 class LocalRequests:
-    """The requests that wait for this node's replicas. They are sent once per loop iteration.
+    """The gRPC requests that wait for this node's replicas. They are passed to the replicas in
+    batches, once per event loop iteration.
 
     ``caller`` identifies their sender in the audit log.
     """
@@ -102,7 +103,9 @@ class LocalRequests:
     def add_command(
         self, request: LocalRequest, group: int, encoded: bytes, user: Identity | None
     ) -> None:
-        """Queue an encoded CommandBatch that holds one command."""
+        """Queue a command for this node's replica of `group`. `encoded` is a CommandBatch that
+        holds only this command.
+        """
         batch = self._batch(group, user)
         batch.command_ids.append(self._register(request))
         batch.commands.append(encoded)

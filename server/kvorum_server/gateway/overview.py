@@ -31,7 +31,8 @@ Json = dict[str, Any]
 
 
 async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Json:
-    """Return nodes, partitions, problems, and transactions in doubt.
+    """Return a JSON summary of the cluster: its nodes, partitions and problems, and the
+    transactions that are prepared but not yet finished.
 
     `denial` is why the user may not list transactions. They are not requested then, because every
     partition would log a rejection.
@@ -45,8 +46,8 @@ async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Js
 async def _transactions(
     client: AsyncClient, denial: str | None
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
-    """Return the in-doubt transactions, or None if they are unavailable. Also return the reason if
-    access to them was denied.
+    """Return the prepared but unfinished transactions, or None if they are unavailable. Also return
+    the reason if access to them was denied.
     """
     if denial is not None:
         return None, denial
@@ -59,7 +60,9 @@ async def _transactions(
 
 
 def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] | None) -> Json:
-    """Return the overview for `status`. `transactions` is None if they are unavailable."""
+    """Return a JSON summary of the cluster from its `status` and its unfinished `transactions`.
+    `transactions` is None if they are unavailable.
+    """
     answering = {node.identity: node for node in status.nodes}
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}

@@ -15,7 +15,9 @@ OLDEST_REVISION_KEY = "kvorum-oldest-revision"
 
 
 class LevelTooLow(errors.KvorumError):
-    """The cluster has not been raised to the feature level that a request needs."""
+    """A request needs a feature that the cluster has not enabled yet: the cluster-wide version
+    number (its feature level) is too low.
+    """
 
 
 class ErrorStatus(NamedTuple):

@@ -120,11 +120,13 @@ class Relay:
         self._pump.flush_soon()
 
     def done(self) -> bool:
-        """See ``Promise``."""
+        """Return whether the client library has signaled events or an error since the last
+        :meth:`take`.
+        """
         return self._is_woken
 
     def set_result(self, result: object, /) -> None:
-        """See ``Promise``."""
+        """Wake the subscription, because the client library has received watch events."""
         self._is_woken, self._woken_at = True, self._pump.loop.time()
         self._pump.loop.call_soon(self._wake)
 
@@ -257,7 +259,9 @@ class Subscription:
                     position.advance(watched.progress[position.group][0] + 1)
 
     def _deliver(self, position: Position, batch: EventBatch) -> bool:
-        """Pass a batch to the subscriber. Return False if it was detached instead."""
+        """Pass a `batch` of watch events to the subscriber. If the subscriber cannot accept it now,
+        pause delivery and return False.
+        """
         if position.to_skip:
             events = batch.events[position.to_skip :]
             position.to_skip -= len(batch.events) - len(events)

@@ -27,7 +27,9 @@ def key_of(identity: Identity | None) -> ClientKey:
 
 
 class UserClients:
-    """Creates clients on demand with ``create``, and closes the least recently used idle ones."""
+    """Keeps a client library instance per user. It creates them on demand with ``create``, and
+    closes the least recently used idle ones.
+    """
 
     def __init__(self, create: Callable[[Identity | None], NodeClient]) -> None:
         self._create = create
@@ -89,7 +91,7 @@ class UserClients:
 
 
 def _has_requests(client: NodeClient) -> bool:
-    """Return whether requests wait in the client's dispatcher or use one of its sessions."""
+    """Return whether `client` has any request that is queued or still waits for its response."""
     dispatcher = client.caller.dispatcher
     return bool(dispatcher.pending.calls) or any(
         session.waiting for _, session in dispatcher.open_sessions()

@@ -78,17 +78,19 @@ class WatchCall:
         return b"".join([_encode_resume(one.group, one.revision) for one in positions])
 
     def can_accept(self, size: int) -> bool:
-        """See ``Subscriber``."""
+        """Return whether the call can send `size` bytes of events now. If not, wake the call's
+        task.
+        """
         if self._call.can_send(size):
             return True
         self._detached.set_result(size)
         return False
 
     def deliver(self, batch: EventBatch) -> None:
-        """See ``Subscriber``."""
+        """Send a `batch` of watch events to the client, with the position at which to resume."""
         self._is_quiet = False
         self._call.send(batch.encoded, self._resume())
 
     def failed(self, error: KvorumError) -> None:
-        """See ``Subscriber``."""
+        """Pass the `error` that has ended the subscription to the call's task."""
         self._detached.set_result(error)

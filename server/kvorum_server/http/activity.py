@@ -62,7 +62,8 @@ def _since(before: list[int], counts: list[int]) -> list[int]:
 
 
 def quantile(counts: list[int], part: float) -> float:
-    """Estimate the `part` quantile in seconds from bucket counts, or return 0 without samples.
+    """Estimate a latency quantile in seconds from the histogram bucket `counts`. `part` selects the
+    quantile, such as 0.5 for the median. Return 0 without samples.
 
     Samples are assumed to be evenly distributed within a bucket.
 

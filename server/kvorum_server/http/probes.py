@@ -16,7 +16,7 @@ class Check:
 
 
 def report(name: str, checks: Sequence[Check], *, verbose: bool) -> tuple[int, str]:
-    """Return the HTTP status and body for `checks`.
+    """Return the HTTP status and body of the health endpoint `name`, given its `checks`.
 
     >>> report("readyz", [Check("member"), Check("leader")], verbose=False)
     (200, 'ok\\n')

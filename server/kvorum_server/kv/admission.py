@@ -42,7 +42,7 @@ TRANSACTION_NUMBER_BYTES = 16
 
 
 class Admission:
-    """Validates submissions against a node's limits.
+    """Validates client commands against a node's limits before they are appended to the log.
 
     Keys that start with a zero byte are reserved. If a letter follows, they belong to client
     library recipes (locks, queues...); otherwise they belong to the system. A *range* may start
@@ -95,7 +95,9 @@ class Admission:
         }
 
     def admit(self, submission: Submission) -> Error | None:
-        """Return the error that prevents logging `submission`, or None if it is valid."""
+        """Validate the client command `submission`. Return the error that keeps it out of the Raft
+        log, or None if it is valid.
+        """
         arm = submission.WhichOneof("command")
         check = self._checks.get(arm) if arm is not None else None
         try:

@@ -11,7 +11,7 @@ ROW_OVERHEAD_BYTES = 160
 
 
 class RowCache:
-    """A map from row key to row, limited to about ``bytes_max``.
+    """A cache of storage engine rows (key-value pairs), limited to about ``bytes_max``.
 
     It approximates LRU with two generations. A row that is used moves to the young generation. When
     that reaches half the limit, it becomes the old generation and the previous old one is dropped.

@@ -21,7 +21,8 @@ Change = tuple[Position, bytes, bytes, int]
 
 
 class Changes:
-    """Reads the watch events of one group, from memory if they are recent and otherwise from rows.
+    """Reads the watch events of one Raft group, from memory if they are recent and otherwise from
+    the storage engine.
 
     Use it only after the rows of a turn (one batch of events) are written, and before the next
     turn.
@@ -56,7 +57,7 @@ class Changes:
 
     @property
     def next_position(self) -> Position:
-        """The position of the next event."""
+        """The position of the next watch event, as (revision, index within that revision)."""
         return self._versions.revision + 1, 0
 
     def listen(self) -> None:
@@ -75,7 +76,9 @@ class Changes:
         self._versions.recent, self._versions.replaced = None, {}
 
     def since(self, position: Position) -> Iterator[Change]:
-        """Yield all watch events from `position` on, in order. It must not be compacted."""
+        """Yield all watch events from `position` on, in order. `position` is (revision, index
+        within that revision), and must not be compacted.
+        """
         assert position[0] >= self.oldest_revision, "the position is compacted"
         last_revision = number = 0
         for superseded, key, version in self._read(position):

@@ -134,7 +134,9 @@ class Retention:
         """(log time, revision at that time) pairs, oldest first; see ``SAMPLES``."""
 
     def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
-        """Rebuild the (time, revision) samples from events spread evenly over the history."""
+        """Rebuild the (time, revision) samples that are used to estimate the age of revisions. They
+        are read from stored watch events, evenly spaced over the history.
+        """
         prefix, end = table_prefix(space, Table.EVENT), table_end(space, Table.EVENT)
         step = max(1, (revision - oldest_revision) // SAMPLES)
         for sampled in range(oldest_revision, revision + 1, step):

@@ -34,7 +34,9 @@ SKIP_UNSETTLED_LEVEL = 5
 
 
 class Decision(NamedTuple):
-    """The outcome of a transaction. ``since`` is the log time of the decision in milliseconds."""
+    """The outcome of a transaction. ``since`` is the time of the decision, in milliseconds on the
+    group's clock.
+    """
 
     identity: TransactionId
     outcome: TransactionOutcome
@@ -74,7 +76,9 @@ class Decisions:
         since: int,
         participants: tuple[GroupId, ...],
     ) -> None:
-        """Store the outcome of a transaction and its unfinished participants."""
+        """Store the outcome of a transaction. `participants` are the Raft groups that have not yet
+        confirmed that they applied it.
+        """
         row = DECIDED_ROW.pack(outcome, since, identity.primary)
         row += b"".join(map(PARTICIPANT.pack, participants))
         self._overlay.put(self._key(identity), row)
@@ -95,7 +99,8 @@ class Decisions:
             self.record(identity, outcome, since, left)
 
     def deferred_requests(self, in_flight: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Yield a request to apply the outcome for each group that has not yet confirmed it.
+        """Yield requests that tell Raft groups to apply a transaction's commit or abort, one for
+        each group that has not yet confirmed it.
 
         Requests whose names are in `in_flight` are skipped.
         """
@@ -120,7 +125,8 @@ class Decisions:
         return Forget(before=before) if before > self._oldest_completed else None
 
     def forget(self, forget: Forget, stamp: int, budget: Budget, level: int) -> None:
-        """Delete the completed records whose retention has expired at log time `stamp`.
+        """Delete the stored outcomes of completed transactions whose retention period has expired.
+        `stamp` is the current time on the group's clock (ms).
 
         `budget` limits the number of records.
         """
@@ -157,7 +163,7 @@ class Decisions:
         return unsettled
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the in-memory decisions differ from the stored rows."""
+        """Raise AssertionError if the transaction outcomes in memory and in storage differ."""
         assert self.unsettled == self._load(), "unsettled records differ from the rows"
 
 

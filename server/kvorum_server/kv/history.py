@@ -42,7 +42,9 @@ AFTER_REVISIONS = b"\xff"
 
 
 class RowSource(Protocol):
-    """A source of rows: an engine, an engine snapshot or the overlay."""
+    """A readable source of stored key-value pairs (rows): the storage engine, a snapshot of it, or
+    the write buffer on top of it (``Overlay``).
+    """
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row, or None if it does not exist."""
@@ -90,7 +92,8 @@ class History:
         return self._resolve(view, escaped, *newest, pending)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield (escaped key, version) for each key in the range at the query's revision.
+        """Yield (key, version) for each key in the range at the query's revision. The keys are in
+        their escaped storage encoding.
 
         Merges the current and history tables in scan order. Yields None for work that found
         nothing, so that the caller can count its effort and pause at any point. For a count-only
@@ -163,7 +166,9 @@ class History:
         row: bytes,
         pending: Pending | None,
     ) -> bytes | None:
-        """Return the version that a history row refers to, or None for a tombstone."""
+        """Return the past version of a key that `row`, a record of the history table, holds or
+        points to. Return None if it records a deletion.
+        """
         if row[0] == HistoryKind.INLINE:
             return row[1:]
         if row[0] == HistoryKind.TOMBSTONE:

@@ -56,7 +56,8 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate the reads in `part`, and convert its writes to unconditional puts and deletes.
+        """Validate a transaction's reads, and convert its writes to unconditional puts and deletes.
+        `part` holds its reads and writes in this Raft group.
 
         The returned operations can no longer fail.
         """
@@ -105,7 +106,7 @@ class Intents:
                 )
 
     def write(self, part: TransactionPart) -> None:
-        """Apply the prepared writes in `part`.
+        """Apply a transaction's prepared writes. `part` holds its operations in this Raft group.
 
         A put detaches the key from its lease, but an increment does not.
         """

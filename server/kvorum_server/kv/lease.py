@@ -49,7 +49,8 @@ def timestamp_command() -> Submission:
 
 
 class LeaseState(NamedTuple):
-    """The state of one lease. ``deadline`` is in milliseconds of log time.
+    """The state of one lease. ``deadline`` is its expiry time, in milliseconds on the group's
+    clock.
 
     A *private* lease is created by a put with a TTL, for that key only. A private or *ending* lease
     is deleted together with its last key.
@@ -143,7 +144,7 @@ class LeaseTable:
     # --- Entries and transactions ---
 
     def begin_entry(self, index: int, stamp: int) -> None:
-        """Start the changes of the entry at `index` with log time `stamp` (ms)."""
+        """Prepare to apply the log entry at `index`, whose timestamp is `stamp` (ms)."""
         assert not self._changed, "the previous entry is not finished"
         self.stamp = stamp
         self._next_identity = index << POSITION_BITS
@@ -315,8 +316,9 @@ class LeaseTable:
     # --- Expiry ---
 
     def due(self, log_time: int) -> list[int]:
-        """Return the ids of the leases that have expired at `log_time` or are being revoked. The
-        list is limited to the number that one expiry command may delete.
+        """Return the ids of the leases that have expired or are being revoked. `log_time` is the
+        current time on the group's clock (ms). The list is limited to the number that one expiry
+        command may delete.
 
         Later calls return them again, because the proposal to delete them may be lost.
         """
@@ -383,7 +385,7 @@ class LeaseTable:
         heapify(self._heap)
 
     def _load(self) -> dict[int, LeaseState]:
-        """Load the leases from the rows. Raises DamagedRows if a key's lease is missing."""
+        """Load the leases from storage. Raises DamagedRows if a key's lease is missing."""
         keys: dict[int, int] = {}
         end = table_end(self._space, Table.LEASE_KEY)
         for row_key, _ in self._overlay.scan(self._key_prefix, end):
@@ -400,7 +402,8 @@ class LeaseTable:
         return leases
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if memory differs from the rows or the heap is inconsistent.
+        """Raise AssertionError if the leases in memory differ from those in storage, or if the heap
+        that orders them by expiry time is inconsistent.
 
         The heap's layout is the only state that is not a function of the rows.
         """

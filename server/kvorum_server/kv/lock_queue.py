@@ -195,7 +195,9 @@ class LockQueue:
             self._remove(entry)
 
     def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
-        """Dequeue a transaction that has committed after holding its locks for `locked_ms`."""
+        """Remove the transaction with the id `number` from the lock queue, because it has
+        committed. It held its locks for `locked_ms`.
+        """
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
         waiter = self._entries.get(footprint_of_part(part)) if self._waiters else None
@@ -336,8 +338,9 @@ class LockQueue:
             entry.is_released = True
 
     def is_reserved(self, ticket: bytes, log_time: int) -> bool:
-        """Return whether the key reservation with the id `ticket` exists, is not released, and has
-        not expired at `log_time`.
+        """Return whether a transaction's reservation of keys still holds: it exists, is not
+        released, and has not expired. `ticket` is its id, and `log_time` is the current time on the
+        group's clock (ms).
         """
         entry = self._entries.get(ticket)
         return entry is not None and not entry.is_released and log_time <= entry.until
@@ -345,7 +348,9 @@ class LockQueue:
     # --- Yielding ---
 
     def must_yield(self, submission: Submission, log_time: int) -> bool:
-        """Return whether a new command must wait for an earlier, conflicting queue entry."""
+        """Return whether the new command `submission` must wait, because an earlier request in the
+        lock queue needs the same keys.
+        """
         footprint = footprint_of_command(submission)
         if footprint is None:
             return False
@@ -397,7 +402,9 @@ class LockQueue:
                 yield entry
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
-        """Yield the active queue entries that might use a key in `footprint`."""
+        """Yield the unreleased entries of the lock queue that might use a key in `footprint`, a
+        request's read and write sets.
+        """
         if footprint.reads.ranges or footprint.writes.ranges:
             yield from (entry for entry in self._entries.values() if not entry.is_released)
             return
@@ -409,7 +416,7 @@ class LockQueue:
     # --- Entries ---
 
     def prune(self, log_time: int) -> None:
-        """Remove expired entries."""
+        """Remove the expired entries from the queue of requests that wait for locked keys."""
         if log_time < self._prune_at:
             return
         self._prune_at = log_time + PRUNE_INTERVAL_MS

@@ -19,7 +19,7 @@ TO_THE_END = b"\x00"
 
 
 class LockTable:
-    """The locks of a group, by transaction number.
+    """The key locks that transactions hold in one Raft group, by transaction id.
 
     The table is rebuilt from the rows of prepared transactions after a restart or snapshot. It is
     small, because a transaction holds its locks for only two round trips, so range checks scan the
@@ -51,7 +51,9 @@ class LockTable:
     # --- Acquire and release ---
 
     def add(self, number: bytes, part: TransactionPart, since: int = 0) -> None:
-        """Lock the keys in `part` for the transaction `number`, which prepared at log time `since`.
+        """Lock the keys that a transaction reads and writes in this group, as listed in `part`.
+        `number` is the transaction's id, and `since` is when it prepared (ms, on the group's
+        clock).
 
         The caller has checked that there are no conflicting locks.
         """

@@ -116,7 +116,8 @@ class KvMachine:
         tokens: TokenRange | None = None,
         cache: RowCache | None = None,
     ) -> None:
-        """Load the state from the rows with the key prefix `space`. No rows means an empty group.
+        """Load the state from the storage engine's rows with the key prefix `space`. If there are
+        none, the group starts empty.
 
         `cache` is shared with the other partitions of the node. Raises NewerFormat or DamagedRows
         if the rows cannot be read.
@@ -203,7 +204,9 @@ class KvMachine:
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the `submissions` whose keys an earlier request is waiting for."""
+        """Return the indexes of the client commands in `submissions` that must wait, because an
+        earlier request is waiting for their keys.
+        """
         queue = self._transactions.queue
         if not queue:
             return []
@@ -221,7 +224,7 @@ class KvMachine:
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next entry and return one encoded Result per submission.
+        """Apply the next log entry, and return one encoded Result for each command in it.
 
         The outcome depends only on the rows, the entry and Config; it uses no clock or randomness.
         Commands run in order and see earlier writes through the overlay. Events, session rows and
@@ -245,7 +248,9 @@ class KvMachine:
         return results
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
-        """Run the entry's commands, at most once per (session, sequence) and per request id."""
+        """Run the log entry's commands. A retried command runs at most once: it is recognized by
+        its client session and sequence number, or by its request id.
+        """
         versions, sessions, leases = self._versions, self._sessions, self._leases
         sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
@@ -367,7 +372,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _run(self, operation: Callable[[Any, Result, Budget], None], command: object) -> bytes:
-        """Run a single operation as a command."""
+        """Run a `command` that consists of one `operation`, such as a put. Return its encoded
+        Result.
+        """
         result = Result()
         budget = Budget(self._config)
         operation(command, result, budget)
@@ -480,7 +487,7 @@ class KvMachine:
         return due
 
     def owners(self) -> set[int]:
-        """Return the numbers of the users that own a session or a lease."""
+        """Return the numeric ids of the users that own a client session or a lease."""
         return {*self._sessions.owners.by_user, *self._leases.owners.by_user}
 
     def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
@@ -503,13 +510,15 @@ class KvMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the requests needed to complete unfinished transactions."""
+        """Return the requests that this group must send to complete unfinished cross-partition
+        transactions.
+        """
         if self._transactions.are_finished:
             return ()
         return self._transactions.deferred_requests(log_time, in_flight, level)
 
     def collect_garbage(self) -> bool:
-        """Delete one batch of compacted rows. Return False if none are left."""
+        """Delete one batch of compacted key history from storage. Return False if none is left."""
         return self._cleaner.advance(
             self._versions.compacted_revision, self._config.compaction_slice_rows
         )
@@ -553,7 +562,9 @@ class KvMachine:
 
 
 def _parse(payload: bytes) -> Sequence[Submission]:
-    """Parse `payload`. A malformed payload has no commands, on every replica alike."""
+    """Return the commands in a log entry's `payload`. A malformed payload has no commands, on every
+    replica alike.
+    """
     try:
         return parse_batch(payload)
     except DecodeError:

@@ -119,7 +119,7 @@ class Versions:
     # --- Entries and transactions ---
 
     def begin_entry(self, stamp: int) -> None:
-        """Start the writes of an entry with log time `stamp` (ms)."""
+        """Prepare for the writes of a log entry whose timestamp is `stamp` (ms)."""
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
 
@@ -343,11 +343,11 @@ def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False
 
 
 def value_of(version: bytes) -> bytes:
-    """Return the value stored in `version`."""
+    """Return the value in `version`, the stored record of a key's value and metadata."""
     return version[VERSION.size :]
 
 
 def lease_of(version: bytes) -> int:
-    """Return the lease of `version`, or 0 if it has none."""
+    """Return the lease id in `version`, the stored record of a key, or 0 if it has no lease."""
     lease: int = REVISION.unpack_from(version, 24)[0]
     return lease
