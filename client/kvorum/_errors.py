@@ -161,7 +161,7 @@ class Locked(KvorumError):
 
 
 class TransactionAborted(KvorumError):
-    """A transaction expired before it was decided. Nothing was written."""
+    """A transaction timed out before it could commit. Nothing was written."""
 
 
 class StaleToken(KvorumError):

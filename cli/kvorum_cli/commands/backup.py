@@ -369,7 +369,7 @@ def _count(items: int) -> str:
 
 
 def _revisions(revisions: dict[int, int]) -> str:
-    """Summarize the partitions' revisions for the result message.
+    """Describe the revision at which each partition was backed up, for the command's output.
 
     >>> _revisions({1: 18}), _revisions({1: 18, 2: 9})
     ('revision 18', 'the revisions of 2 partitions')

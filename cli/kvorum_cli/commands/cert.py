@@ -235,7 +235,9 @@ def revoke(file: Path | None, serial: str | None, undo: bool) -> None:
 
 
 def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
-    """Return the serial number and the name of the certificate that the arguments select."""
+    """Return the serial number and name of the certificate to revoke, given as a `file` or a
+    `serial`. The name is empty if only `serial` is given.
+    """
     if file is None and serial is not None:
         try:
             return parse_serial(serial), ""
@@ -253,7 +255,7 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
 
 
 def _check_not_own(serial: str) -> None:
-    """Raise Stop if the revocation would disconnect the caller."""
+    """Raise Stop if this command itself connects with the certificate that has `serial`."""
     path = tls_paths(settings())["tls_certificate"]
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates

@@ -146,7 +146,7 @@ def check_all_partitions_reachable(statuses: Sequence[NodeStatus]) -> None:
 
 
 def _reason(error: Exception) -> str:
-    """Return the SDK's error message without the address, which the row already shows."""
+    """Format `error` for a node's row in the status table, without repeating the node's address."""
     return "unreachable: " + str(error).rpartition("gave no status: ")[2]
 
 
@@ -312,7 +312,9 @@ def feature_level(level: int | None) -> None:
 
 
 def level_hint(membership: Membership) -> str:
-    """Return a hint on how to raise the feature level, or "" if it is already the newest."""
+    """Return a hint on how to raise the feature level, the version number that enables new features
+    cluster-wide. Return "" if no member supports a higher level.
+    """
     newest = max((member.supported_level for member in membership.members), default=0)
     if newest <= membership.level:
         return ""

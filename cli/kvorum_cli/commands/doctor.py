@@ -147,5 +147,5 @@ async def _may_list_transactions(client: AsyncClient) -> bool:
 
 
 def status_problems(status: ClusterStatus) -> list[Problem]:
-    """Return the problems and risks that the SDK finds in the cluster status."""
+    """Return the current problems in `status`, followed by warnings about likely future ones."""
     return [*problems_of(status), *risks_of(status, time.time())]

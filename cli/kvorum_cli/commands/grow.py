@@ -140,7 +140,8 @@ def _check_alive(cluster: LocalCluster, newcomers: Sequence[LocalNode]) -> None:
 
 
 def remaining_to_rebalance(membership: Membership, stopped: Collection[str] = ()) -> str:
-    """Describe what remains until all nodes have joined and are balanced; "" if nothing.
+    """Describe what remains until all added nodes have joined and the partition replicas are spread
+    evenly over the nodes. Return "" if nothing remains.
 
     The `stopped` nodes keep their replicas and are ignored when checking the balance.
     """

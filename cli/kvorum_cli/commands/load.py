@@ -47,7 +47,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The results of a run. Latencies have a resolution of one microsecond."""
+    """The results of a benchmark run. Latencies have a resolution of one microsecond."""
 
     plan: Plan
     seconds: float
@@ -113,7 +113,7 @@ class Report:
 
 
 def measure(plan: Plan, settings: Settings, progress: Progress | None) -> Report:
-    """Run `plan` against the configured cluster. Raise Stop if it cannot be run."""
+    """Run the benchmark `plan` against the configured cluster. Raise Stop if it cannot be run."""
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(_measure(plan, settings, progress))
@@ -155,7 +155,7 @@ async def _measure(plan: Plan, settings: Settings, progress: Progress | None) ->
 
 
 def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Call]:
-    """Return an endless iterator of the calls that `plan` measures."""
+    """Return an endless iterator of the get and put calls that the benchmark `plan` measures."""
     get_share = GET_SHARES[plan.operation]
     return prepared_calls(client.put, client.get, keys, plan.value_bytes, get_share)
 
@@ -163,7 +163,7 @@ def calls_of(plan: Plan, client: AsyncClient, keys: list[bytes]) -> Iterator[Cal
 async def _fill(
     plan: Plan, client: AsyncClient, keys: list[bytes], progress: Progress | None
 ) -> None:
-    """Write every key once."""
+    """Write a random value to each of `keys` once, to prepare the benchmark."""
     value = os.urandom(plan.value_bytes)
     calls: Iterator[Call] = map(partial, cycle([client.put]), keys, cycle([value]))
     started, written = perf_counter_ns(), 0

@@ -125,7 +125,9 @@ async def _holder(lock: Lock) -> str:
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return the environment variables for a command that runs while a lock or job is held."""
+    """Return the environment variables for a command that runs under `held`, a lock or a queue job.
+    They contain its fencing token and the cluster's connection settings.
+    """
     return {TOKEN_VARIABLE: str(held.token), **where.variables}
 
 

@@ -402,7 +402,7 @@ def remaining_to_join(membership: Membership, name: str) -> str:
 
 
 def remaining_to_converge(membership: Membership) -> str:
-    """Describe what remains until every group has its target members; "" if nothing."""
+    """Describe what remains until all membership changes are complete, or return "" if they are."""
     unsettled = sum(not group.settled for group in membership.groups)
     if unsettled:
         return f"{unsettled} of {len(membership.groups)} groups to change"
@@ -411,7 +411,9 @@ def remaining_to_converge(membership: Membership) -> str:
 
 
 def remaining_to_drain(membership: Membership, name: str) -> str:
-    """Describe what remains until the member holds no partition; "" if nothing."""
+    """Describe how many partitions must still move before the member `name` stores none. Return ""
+    if no moves remain.
+    """
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     held = sum(name in group.voters or not group.settled for group in partitions)
     return f"{held} of {len(partitions)} partitions to move" if held else ""
@@ -449,7 +451,9 @@ async def _reasons(client: AsyncClient) -> str:
 
 
 async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> None:
-    """Wait until the node leads all `groups`, retrying the transfers until the timeout."""
+    """Wait until the node `name` leads all Raft `groups`. Retry the leadership transfers until the
+    command's timeout.
+    """
     line = ProgressLine()
     loop = asyncio.get_running_loop()
     deadline = loop.time() + settings().timeout_seconds
@@ -486,7 +490,7 @@ class ProgressLine:
         self._shown = ""
 
     def show(self, text: str) -> None:
-        """Show `text` if it has changed."""
+        """Display `text` as the progress line, unless it is already displayed."""
         if text == self._shown:
             return
         if sys.stderr.isatty():

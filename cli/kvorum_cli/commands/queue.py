@@ -97,7 +97,7 @@ def pop(name: str, command: tuple[str, ...], ttl: float) -> int:
 async def _work(
     client: AsyncClient, job: Job, name: str, command: tuple[str, ...], ttl: float
 ) -> int:
-    """Run `command` with the job's value on its standard input."""
+    """Run `command` for `job`, an item taken from a queue, with its value on standard input."""
     where = ClusterEndpoints(settings())
     with tempfile.TemporaryFile() as stdin:
 

@@ -39,7 +39,9 @@ REFUSED_CODE = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The options shared by all nodes. None selects the default of ``kvorum-server restore``."""
+    """The restore options that apply to every node. None selects the default of ``kvorum-server
+    restore``.
+    """
 
     file: Path
     partitions: int | None = None

@@ -63,7 +63,7 @@ def transaction_row(info: TransactionInfo) -> tuple[str, ...]:
 
 
 def next_step(info: TransactionInfo) -> str:
-    """Describe what happens next to the transaction, and when."""
+    """Describe the next step of an unfinished cross-partition transaction, such as an abort."""
     groups = f"group{'s' * (len(info.groups) > 1)} {' and '.join(map(str, info.groups))}"
     match info.outcome:
         case "committed":

@@ -59,7 +59,7 @@ async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResul
 
 
 def check_operation(operation: Operation, reason: str) -> None:
-    """Raise Stop for an operation that works only in a single-partition txn."""
+    """Raise Stop if `operation` is not supported in a transaction that spans partitions."""
     match operation:
         case Put(lease=None, ttl=None) | Get() | Delete() | DeleteRange() | Scan() | Increment():
             return
@@ -130,7 +130,8 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
 
 
 async def _scan(t: Transaction, scan: Scan) -> ScanResult:
-    """Run a `Scan` in the transaction, with the same result as in a single-partition txn.
+    """Run `scan` in the cross-partition transaction `t`. Return the same result as a `Scan` in
+    ``AsyncClient.txn``.
 
     A count ignores the limit, and a scan that stops at its limit reports the next key.
     """

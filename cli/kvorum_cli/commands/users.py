@@ -331,7 +331,7 @@ def _access_of(right: Grant) -> str:
 
 
 def keys_of(right: Grant) -> str:
-    """Describe the key range of a grant.
+    """Describe the keys to which the permission `right` applies.
 
     >>> from kvorum import Grant
     >>> keys_of(Grant(b"a/", b"a0")), keys_of(Grant(b"a")), keys_of(Grant(b"a", b"c"))
@@ -378,7 +378,9 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise Stop if enabling auth would lock the caller out or widen other users' permissions."""
+    """Raise Stop if enabling authentication would lock out the user who runs this command, or would
+    give other users more permissions.
+    """
     accounts = await client.accounts()
     if admin is not None:
         _check_admin_role(accounts, admin)
@@ -405,7 +407,9 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
 
 
 async def _check_nodes(client: AsyncClient) -> None:
-    """Raise Stop if a node is unreachable or accepts plaintext, which prevents enabling auth."""
+    """Raise Stop if a node is unreachable or accepts connections without TLS. Either condition
+    prevents enabling authentication.
+    """
     nodes = (await client.cluster_status()).nodes
     for node in nodes:
         if node.accepts_plaintext:

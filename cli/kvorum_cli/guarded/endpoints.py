@@ -90,8 +90,8 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Acquire a lock or a job by entering the context manager `taking`. Then save the current
-        addresses of the cluster members, and yield the lock or job.
+        """Acquire a lock or a queue job by entering the context manager `taking`. Then save the
+        current addresses of the cluster members, and yield the lock or job.
         """
         async with self.following(client), taking as held:
             await self.refresh(client)

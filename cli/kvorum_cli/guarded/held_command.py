@@ -56,7 +56,7 @@ class Schedule(NamedTuple):
 
     @classmethod
     def of(cls, ttl: float) -> Self:
-        """Return the schedule for a lease of `ttl` seconds."""
+        """Return the times at which to send SIGTERM and SIGKILL, for a lease of `ttl` seconds."""
         drift = DRIFT_SHARE * ttl
         return cls(
             terminate_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
@@ -76,11 +76,13 @@ class Held(Protocol):
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the lock, leadership or job is lost."""
+        """An event that is set when the client loses the lock, election leadership or queue job."""
 
     @property
     def remaining(self) -> float:
-        """The number of seconds for which the lock, leadership or job is guaranteed to be held."""
+        """The number of seconds for which the client is guaranteed to keep the lock, election
+        leadership or queue job.
+        """
 
 
 H = TypeVar("H", bound=Held)
@@ -96,8 +98,8 @@ async def run_while_held(
     stdin: BinaryIO | None = None,
     must_succeed: bool = False,
 ) -> int:
-    """Acquire a lock, leadership or job by entering `taking`, run `command`, and then release that
-    resource. Return the command's exit code.
+    """Acquire a lock, an election's leadership or a queue job by entering the context manager
+    `taking`. Run `command`, release the resource, and return the command's exit code.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
     additional environment variables. `stdin` replaces the inherited standard input.
@@ -131,8 +133,9 @@ async def run_while_held(
 
 
 class HeldCommand:
-    """A child process that may run only while a lock, leadership or job is held. It and its
-    descendants are terminated when the ``async with`` block ends.
+    """A child process that may run only while this client holds a lock, an election's leadership or
+    a job from a queue. The child and its descendants are terminated when the ``async with`` block
+    ends.
     """
 
     def __init__(
@@ -160,7 +163,9 @@ class HeldCommand:
         self._stack = ExitStack()
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
-        """Start the watchdog in its own session, so that signals to this group do not reach it."""
+        """Start the watchdog, a process that kills the command before the lease expires. It runs in
+        its own POSIX session, so signals to this process group do not reach it.
+        """
         command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._marker]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 
@@ -179,8 +184,8 @@ class HeldCommand:
             await self._end()
 
     async def run(self, held: Held, variables: Mapping[str, str]) -> int:
-        """Run the command and return its exit code. Raise Stop if `held`, the lock, leadership or
-        job, is lost before the command exits.
+        """Run the command and return its exit code. `held` is the lock, election leadership or
+        queue job that the command needs. Raise Stop if it is lost before the command exits.
         """
         with handling_signals(PASSED_ON, lambda number: watchdog.send(self._group, number)):
             self._allow(held.remaining)
@@ -203,8 +208,8 @@ class HeldCommand:
             raise Stop(Exit.LOST)
 
     async def _until_lost(self, held: Held) -> str:
-        """Wait until the lock, leadership or job `held` is lost or about to expire. Return the
-        reason, as a phrase for an error message.
+        """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
+        Return the reason, as a phrase for an error message.
 
         While waiting, keep extending the deadline at which the watchdog process kills the command.
         """
@@ -230,7 +235,9 @@ class HeldCommand:
             self._allow(seconds)
 
     def _was_killed_overdue(self) -> bool:
-        """Return whether the watchdog killed the command because its deadline passed."""
+        """Return whether the watchdog process killed the command because the lease was about to
+        expire.
+        """
         killed = self._process.returncode == -signal.SIGKILL
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 

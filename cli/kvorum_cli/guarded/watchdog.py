@@ -58,8 +58,8 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Wait for data on `pipe` and return it: one or more encoded deadlines. Return b"" if the time
-    `until` passes first or the pipe is closed.
+    """Wait for data on `pipe` and return it. The data holds one or more encoded times at which to
+    kill the command. Return b"" if the time `until` passes first or the pipe is closed.
     """
     while True:
         left = max(0.0, until - now())

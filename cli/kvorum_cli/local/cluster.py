@@ -71,7 +71,7 @@ class LocalNode:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """The contents of ``cluster.json``."""
+    """The nodes and options of a local cluster, as stored in its ``cluster.json`` file."""
 
     nodes: tuple[LocalNode, ...]
     partitions: int = 1
@@ -97,7 +97,7 @@ class Manifest:
         return ",".join(node.address for node in self.nodes)
 
     def with_dns(self) -> Manifest:
-        """Return a copy with DNS enabled. Raise Stop if a port is out of range."""
+        """Return a copy in which the nodes serve DNS. Raise Stop if a DNS port is out of range."""
         last_port = max(int(node.dns_address.rpartition(":")[2]) for node in self.nodes)
         if last_port > PORT_MAX:
             raise Stop(
@@ -107,7 +107,9 @@ class Manifest:
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
-        """Return a manifest extended to `nodes` nodes. Raise Stop if a port is out of range."""
+        """Return a copy of this cluster configuration, extended to `nodes` nodes. Raise Stop if a
+        port is out of range.
+        """
         known = (*self.nodes, *self.lost)
         last = max(int(node.name.removeprefix("n")) for node in known)
         last_port = max(int(node.address.rpartition(":")[2]) for node in known)
@@ -141,7 +143,9 @@ class Wanted:
     tls: bool | None = None
 
     def manifest(self) -> Manifest:
-        """Return the manifest for a new cluster. Raise Stop if the options are invalid."""
+        """Return the node list and options for a new local cluster. Raise Stop if the options are
+        invalid.
+        """
         nodes = self.nodes or NODES_DEFAULT
         base_port = self.base_port or BASE_PORT_DEFAULT
         if base_port + nodes - 1 > PORT_MAX:
@@ -338,7 +342,7 @@ class LocalCluster:
         return left_out
 
     def _move_aside(self, node: LocalNode, why: str) -> None:
-        """Rename the node's data directory and remove the node from the manifest."""
+        """Rename the data directory of `node`, and remove the node from the cluster's node list."""
         data = self.directory / node.name
         number = 1
         while (aside := self.directory / f"{node.name}.{why}-{number}").exists():
@@ -355,7 +359,7 @@ class LocalCluster:
         return any(child.pid == pid and child.poll() == 0 for child in self._children)
 
     def refresh(self) -> None:
-        """Reload the manifest, because ``grow`` may have added nodes."""
+        """Reload ``cluster.json``, because ``kvorum grow`` may have added nodes."""
         self.manifest = load_manifest(self.directory) or self.manifest
 
     def start(self, nodes: Iterable[LocalNode]) -> None:
@@ -376,7 +380,9 @@ class LocalCluster:
             raise _cannot_write(self.directory, error) from None
 
     def _certify(self) -> None:
-        """Issue missing certificates and write ``client.env``."""
+        """Issue missing TLS certificates. Write ``client.env``, a shell file with the connection
+        settings for clients. Delete that file if TLS is off.
+        """
         tls = self.tls
         if not tls:
             self.client_file.unlink(missing_ok=True)
@@ -489,7 +495,9 @@ class LocalCluster:
         return "--data", data, "--listen", node.address
 
     def _is_process_of(self, node: LocalNode, pid: int, line: str) -> bool:
-        """Return whether `line` is this node's command line, under any path to the directory."""
+        """Return whether the command line `line` runs `node`. Any path that leads to the cluster's
+        directory matches.
+        """
         start = f"{re.escape(sys.executable)}|\\S+"
         found = re.match(
             f"({start}) -P -m kvorum_server --name {re.escape(node.name)} "
@@ -520,7 +528,9 @@ class LocalCluster:
 
 
 def load_manifest(directory: Path) -> Manifest | None:
-    """Load the manifest, or return None if there is none. Raise Stop if it is invalid."""
+    """Load ``cluster.json``, the local cluster's list of nodes and options, from `directory`.
+    Return None if there is no such file. Raise Stop if it is invalid.
+    """
     path = directory / MANIFEST
     try:
         content = json.loads(path.read_bytes())

@@ -39,7 +39,7 @@ def files_of_user(cluster: Path) -> Files:
 
 
 def user_name() -> str:
-    """Return the login name if it is usable as a user name, otherwise ADMIN."""
+    """Return the operating system login name if it is a valid user name, otherwise "admin"."""
     try:
         name = getpass.getuser()
     except (KeyError, OSError):  # in a container, the UID may have no user name

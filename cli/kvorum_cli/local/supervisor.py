@@ -163,7 +163,9 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
 
 
 def _has_leaders(view: NodeView) -> bool:
-    """Return whether the node is serving, regardless of alarms."""
+    """Return whether the node in `view` is running and knows a leader for each of its Raft groups.
+    Alarms, such as a full disk, are ignored.
+    """
     groups = view.status.groups if view.status is not None else ()
     return view.state == RUNNING or (bool(groups) and all(group.leader for group in groups))
 
@@ -297,7 +299,9 @@ def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
 
 
 def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[RenderableType]:
-    """Return the headline, the node table, the last log lines of dead nodes, and hints."""
+    """Return the parts of the ``kvorum up`` display: a summary line, the node table, the last log
+    lines of nodes that have exited, and hints.
+    """
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
     place = f"data {cluster.directory}"
     if statuses:

@@ -27,7 +27,9 @@ BAR_LENGTH = 20
 
 
 def known_groups(statuses: Sequence[NodeStatus]) -> list[GroupStatus]:
-    """Return one status per group: the leader's, or else the highest by (term, commit)."""
+    """Return one status per Raft group. Use the leader's report if there is one, otherwise the
+    report with the highest term and commit index.
+    """
     best: dict[int, GroupStatus] = {}
     for status in statuses:
         for group in status.groups:
@@ -42,7 +44,7 @@ def _authority(group: GroupStatus) -> tuple[int, bool, int]:
 
 
 def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
-    """Return the names of all known nodes, by identity."""
+    """Return the names of all known nodes, keyed by numeric member ID."""
     return {
         member.identity: member.name
         for status in statuses
@@ -75,7 +77,9 @@ def log_row(group: GroupStatus) -> tuple[str, ...]:
 
 
 def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
-    """Return the table cells for a group's leader, replicas, maximum lag and revision."""
+    """Return the table cells for a Raft group: its leader, its replicas, how many log entries the
+    slowest replica is behind, and its revision.
+    """
     holders = sorted(names.get(one.identity, "?") for one in group.replicas)
     lags = [group.log_last - one.matched for one in group.replicas]
     return (
@@ -88,7 +92,8 @@ def holder_row(group: GroupStatus, names: Mapping[int, str]) -> tuple[str, ...]:
 
 
 def write_quorum_line(groups: Sequence[GroupStatus]) -> str:
-    """Describe the write quorum if it is not a majority; otherwise return "".
+    """Describe the write quorum, the number of replicas that must store each write. Return "" if it
+    is the usual majority.
 
     If partitions differ during a membership change, describe the smallest write quorum.
     """

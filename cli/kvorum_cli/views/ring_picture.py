@@ -36,7 +36,7 @@ PAPER, INK, PALE, RULE = (
 
 
 def draw(view: RingView) -> str:
-    """Return the SVG document."""
+    """Return an SVG picture of the partitions and the nodes that store them."""
     height = max(2 * CENTRE, NODES_TOP + len(view.nodes) * NODE_STEP + MARGIN)
     classes = {node.name: f"n{number}" for number, node in enumerate(view.nodes)}
     size = f'width="{WIDTH}" height="{height:.0f}" viewBox="0 0 {WIDTH} {height:.0f}"'

@@ -32,7 +32,7 @@ class PartitionView:
 
 @dataclass(frozen=True, slots=True)
 class NodeShare:
-    """A node's share of the partitions.
+    """The number of partitions that one node stores and leads.
 
     `keys` is the fraction of all keys that it holds, assuming that keys are spread evenly.
     """
@@ -47,14 +47,14 @@ class NodeShare:
 
 @dataclass(frozen=True, slots=True)
 class RingView:
-    """All partitions and each node's share of them."""
+    """The data that ``kvorum ring`` displays: all partitions, and how many each node stores."""
 
     partitions: tuple[PartitionView, ...]
     nodes: tuple[NodeShare, ...]
 
     @classmethod
     def of(cls, statuses: Sequence[NodeStatus]) -> RingView:
-        """Derive the partition placement from the statuses of one or more nodes."""
+        """Build the view of which nodes store each partition, from the nodes' `statuses`."""
         newest = max(statuses, key=_catalog_index)
         members = [member for member in newest.members if not member.expected]
         names = {member.address: member.name for member in members}

@@ -50,7 +50,7 @@ class NodeView:
 
     @property
     def state(self) -> str:
-        """The text of the STATE column."""
+        """The node's health as shown in the status table, such as "no leader" or "catching up"."""
         if self.status is None:
             return self.problem or "unreachable"
         if self.status.alarms:
@@ -171,7 +171,9 @@ class MemberView:
 
 
 def member_views(membership: Membership, status: ClusterStatus) -> list[MemberView]:
-    """Return the members sorted by name, followed by the expected nodes."""
+    """Return the members sorted by name, followed by the nodes that an operator has added but that
+    have not joined yet.
+    """
     nodes = {node.identity: node for node in status.nodes}
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     views = []
@@ -208,7 +210,9 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
 
 
 def member_table(views: Iterable[MemberView]) -> Table:
-    """Return the member table, with placement columns if there are several partitions."""
+    """Return the table of cluster members. If there are several partitions, it also shows each
+    member's zone, weight and number of partitions.
+    """
     views = list(views)
     is_spread = any(view.partitions is not None for view in views)
     spread = ("ZONE", ">WEIGHT", ">PARTITIONS") if is_spread else ()

@@ -187,7 +187,8 @@ class _Backup:
         )
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
-        """Return the endpoint to read each group from, waiting for elections if necessary.
+        """Return the address of the node to back up each of the Raft `groups` from. Wait for leader
+        elections if necessary.
 
         Raises `Unavailable`, or `InvalidRequest` for an unknown source.
         """
@@ -303,7 +304,7 @@ class _Backup:
 
     @contextlib.contextmanager
     def _translate_errors(self, endpoint: str) -> Iterator[None]:
-        """Convert stream failures to the errors of this library."""
+        """Convert failures of the backup stream from `endpoint` to `KvorumError` exceptions."""
         try:
             yield
         except StreamBroken as broken:
@@ -333,7 +334,9 @@ class _Backup:
         self._writer.begin(header)
 
     def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
-        """Verify and write a chunk, which the node has already encoded in the file format."""
+        """Verify the checksum of `chunk`, a batch of keys or leases, and write it to the backup
+        file. The node has already encoded it in the file format.
+        """
         if checksum_of(chunk.leases or chunk.items) != chunk.checksum:
             raise Unavailable(
                 f"the data from {endpoint} was corrupted in transit; start the backup again"

@@ -41,9 +41,10 @@ class MemberMethods(KeyValue):
         return await _query_members(self._caller, MEMBERS, timeout)
 
     async def membership(self, *, timeout: float | None = None) -> Membership:
-        """Return the members, the expected nodes and the progress of membership changes.
+        """Return the members, the added nodes that have not joined yet, and the progress of
+        membership changes.
 
-        Methods such as `add_member` return once the catalog has recorded the change. Poll this
+        Methods such as `add_member` return once the cluster has recorded the change. Poll this
         method to see when the change is complete.
 
         Args:
@@ -223,7 +224,8 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def raise_level(self, level: int, *, timeout: float | None = None) -> None:
-        """Raise the cluster's feature level, to finish an upgrade.
+        """Raise the cluster's feature level, to finish an upgrade. The level is a version number
+        that determines which features the nodes may use.
 
         This cannot be undone, and releases that do not support the level can no longer be members.
         Nothing changes if the cluster is already at `level` or above.

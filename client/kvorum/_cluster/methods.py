@@ -139,7 +139,7 @@ class ClusterMethods(KeyValue):
         )
 
     async def compare_states(self, *, timeout: float | None = None) -> tuple[StateComparison, ...]:
-        """Compare the states of every group's replicas now.
+        """Check now whether the replicas of each Raft group store identical data.
 
         The replicas read all their rows at a throttled rate, so allow enough time. The cluster
         automatically rebuilds a replica that differs from a quorum.

@@ -58,7 +58,9 @@ problems_of.__module__ = "kvorum"
 
 
 def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
-    """Return the members by identity, from the node with the most recent membership data."""
+    """Return the members keyed by numeric member ID, as reported by the node with the most recent
+    membership data.
+    """
 
     def newest(node: NodeStatus) -> int:
         return max((one.applied for one in node.groups if one.group == CATALOG_GROUP), default=0)

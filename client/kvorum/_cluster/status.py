@@ -223,7 +223,8 @@ async def compare_states(
     wait_timeout: float,
     cluster_id: bytes = b"",
 ) -> tuple[StateComparison, ...]:
-    """Compare the states of every group's replicas, retrying after leader changes.
+    """Check whether the replicas of each Raft group store identical data. Retry after leader
+    changes.
 
     `timeout` limits each request. Raises `Unavailable` if a group has no result within
     `wait_timeout`.
@@ -257,7 +258,8 @@ async def compare_states(
 
 
 async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None:
-    """Ask a leader to compare its replicas' states. An unreachable leader is ignored.
+    """Request that the leader at `endpoint` check whether its replicas store identical data. An
+    unreachable leader is ignored.
 
     The caller then tries its successor.
     """

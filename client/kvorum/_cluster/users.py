@@ -191,7 +191,7 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: float | None = None,
     ) -> None:
-        """Add key permissions, capabilities or users to a role.
+        """Add key permissions, capabilities (administrative permissions) or users to a role.
 
         Locks, queues and other recipes are authorized by name, as if the name were a key. They
         require both read and write permission.
@@ -239,7 +239,7 @@ class UserMethods(KeyValue):
         users: Sequence[str] = (),
         timeout: float | None = None,
     ) -> None:
-        """Remove key permissions, capabilities or users from a role.
+        """Remove key permissions, capabilities (administrative permissions) or users from a role.
 
         A range must match a granted range exactly. If both `read` and `write` are set, the role
         needs to have only one of them.

@@ -97,9 +97,9 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Handle `calls` whose responses are overdue. If a node that received one has stopped
-        responding, mark it as suspect. Queue a call for resending if all nodes that received it are
-        suspect.
+        """Handle `calls` whose responses are overdue. Mark each node that received one and has
+        stopped responding as possibly failed. Queue a call for resending if all nodes that received
+        it are marked.
         """
         for call in calls:
             for link in call.carriers:

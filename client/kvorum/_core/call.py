@@ -227,7 +227,8 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Detach this command from its session, so that it can be resent in a new one.
+        """Detach this command from its client session, which deduplicates retries. The command can
+        then be resent in a new session.
 
         The command must not have reached the log.
         """
@@ -237,7 +238,8 @@ class CommandCall(Call):
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """Prepare to retry a rejected command under a new sequence number.
+        """Prepare to retry a rejected write under a new sequence number. The cluster uses that
+        number to detect duplicates.
 
         With the old number, the cluster would return the stored rejection again. Copies that are
         still in flight can only get the same rejection, and are ignored.

@@ -122,11 +122,15 @@ class Directory:
         return f"currently leads to {hello.name}, which is not the expected node"
 
     def leader_of(self, group: int) -> str:
-        """Return the known or preferred leader of `group`, or an empty string."""
+        """Return the address of the leader of `group`. If it is unknown, return the first node
+        known to have a replica, or "" if there is none.
+        """
         return self._leaders.get(group) or next(iter(self.holders_of(group)), "")
 
     def holders_of(self, group: int) -> tuple[str, ...]:
-        """Return the nodes known to hold `group`, with the preferred leader first."""
+        """Return the addresses of the nodes known to have a replica of `group`. The node that
+        should normally be the leader comes first.
+        """
         return self._holders.get(group, ())
 
     def may_hold(self, group: int, address: str) -> bool:
@@ -179,7 +183,9 @@ class Directory:
         return "; ".join([*clauses, *self.names.describe()])
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:
-        """Choose the next node to try as the group's leader; return None if all are backing off."""
+        """Choose the next node to try for the requests in the queue `route`, and return its
+        connection. Return None if no connection is open or can be opened now.
+        """
         assert route.target is None, "the route has a target"
         if self.suggest(route, hint, now):
             return route.target

@@ -53,7 +53,9 @@ class ProtocolViolation(Exception):
 
 
 class Dispatcher:
-    """Routes and retries calls. Not thread-safe; belongs to one event loop at a time."""
+    """Sends each client request to a node that can serve it, and retries it after failures. Not
+    thread-safe; belongs to one event loop at a time.
+    """
 
     def __init__(
         self,
@@ -160,7 +162,9 @@ class Dispatcher:
         self.pending.fail_all(error)
 
     def reset(self) -> None:
-        """Drop all streams and calls of a closed event loop; keep sessions and cluster state."""
+        """Drop all connections and requests of a closed event loop. Keep the client sessions, which
+        deduplicate retries, and the known nodes and leaders.
+        """
         for call in list(self.pending.calls):
             self.give_up(call)
         self._retries = RetryQueue(self._jitter)
@@ -415,7 +419,9 @@ class Dispatcher:
     # --- Rejections ---
 
     def _handle_rejection(self, call: Request, link: Link, error: wire.Error, now: float) -> bool:
-        """Handle a rejection; return whether to resend the call immediately."""
+        """Handle the `error` with which a node rejected `call`. Return whether to resend the call
+        immediately.
+        """
         route = call.route
         if route.target is link:
             route.probe_sent_at = 0.0
@@ -465,7 +471,9 @@ class Dispatcher:
         return False
 
     def _retry_without_session(self, call: CommandCall) -> bool:
-        """Handle a call whose session expired; return whether it is safe to resend."""
+        """Handle a write whose client session, which deduplicates retries, has expired. Return
+        whether it is safe to resend the write; it is not if it may have been applied.
+        """
         if call.promise.done():
             return False
         if call.maybe_applied:
@@ -475,7 +483,8 @@ class Dispatcher:
         return True
 
     def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Handle a node that cannot serve the group; return whether to resend the call.
+        """Handle `error`, which reports that a node cannot serve the Raft group of `call`. Return
+        whether to resend the call.
 
         The command was never appended, or, for UNCERTAIN, was appended by a deposed leader.
         """

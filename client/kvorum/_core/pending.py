@@ -8,10 +8,10 @@ PENDING_CALLS_MAX = 65_536
 
 
 class PendingCalls:
-    """A client's unfinished calls, in submission order.
+    """A client's unfinished requests, in the order in which they were started.
 
-    Calls that are failed or retried together are processed in that order. A settled call is removed
-    immediately. Queues and links drop it lazily.
+    Calls that are failed or retried together are processed in that order. A completed call is
+    removed immediately. Queues and connections drop it lazily.
     """
 
     __slots__ = ("calls",)
@@ -33,7 +33,9 @@ class PendingCalls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
     def give_up(self, call: Request) -> None:
-        """Remove a call whose caller no longer waits. If it was sent, it may still be applied."""
+        """Stop tracking `call`, because the application no longer waits for its result. If it was
+        sent, it may still be applied.
+        """
         self.calls.pop(call, None)
         if isinstance(call, CommandCall) and call.session is not None:
             call.session.finish(call.sequence)
@@ -72,7 +74,8 @@ class PendingCalls:
         assert not self.calls, "a closed client has no calls"
 
     def expire(self, session: ClientSession) -> None:
-        """Mark `session` as expired, so that its commands are resent in a new session where safe.
+        """Mark the client session `session` as expired. Its pending writes are resent in a new
+        session if that cannot apply them twice.
 
         This applies only to commands that cannot have been applied. The other calls learn of the
         expiry from their own responses.

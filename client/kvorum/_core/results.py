@@ -53,7 +53,7 @@ class Decoder(Generic[T_co]):
 
 @dataclass(frozen=True, slots=True)
 class OpenedSession:
-    """The result of `SessionOpen`."""
+    """The response to opening a client session, which lets the cluster detect retried writes."""
 
     session: int
     idle_ms: int

@@ -90,8 +90,8 @@ class Route:
         return bool(self.commands or self.queries or self.urgent)
 
     def enqueue(self, call: Request) -> None:
-        """Append `call` to the send queue for its kind: queries, urgent commands or other
-        commands.
+        """Append `call` to the send queue for its kind: reads, high-priority writes (such as lease
+        renewals) or other writes.
         """
         call.queued = True
         self._queue_of(call).append(call)

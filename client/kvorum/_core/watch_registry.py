@@ -345,7 +345,9 @@ class WatchRegistry:
         self._waiting.setdefault(feed.group, {})[feed] = None
 
     def _drop(self, reader: Reader) -> None:
-        """Remove all subscriptions of one watch from their nodes and from the assignment queue."""
+        """Cancel the per-partition subscriptions of the watch whose event buffer is `reader`. This
+        includes those that still wait for a node to serve them.
+        """
         for feed in reader.feeds:
             if feed.carrier is not None:
                 feed.carrier.release(feed)
