@@ -33,11 +33,15 @@ SEQUENTIAL_DIGITS = 16
 
 
 class CatalogRejection(Exception):
-    """A catalog command is invalid or has no effect. The message states the remedy."""
+    """A command for the catalog, which holds the cluster's metadata, is invalid or has no effect.
+    The message states the remedy.
+    """
 
 
 class UnknownLevel(StorageError):
-    """An entry requires an unsupported feature level. The node stops before applying it."""
+    """A log entry requires a feature level (a version of the cluster's formats and behavior) that
+    this release does not support. The node stops before applying the entry.
+    """
 
     def __init__(self, group: GroupId, entry: Entry) -> None:
         super().__init__(
@@ -48,7 +52,10 @@ class UnknownLevel(StorageError):
 
 @dataclass(slots=True)
 class MachineStatus:
-    """Metrics for status pages. Log time is in milliseconds; the catalog's revisions are 0."""
+    """A state machine's metrics for status pages. ``log_time`` is the cluster's clock: the
+    millisecond timestamp that the leader writes into log entries. The revisions are 0 for the
+    catalog, which holds the cluster's metadata.
+    """
 
     applied_index: int
     applied_term: int
@@ -63,8 +70,8 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that this group's leader should send to another group, with a callback that turns
-    the response into a follow-up command for this group.
+    """A command that the leader of this Raft group should send to another group. Its callback turns
+    the response into the next command for this group.
     """
 
     name: bytes
@@ -125,7 +132,7 @@ class StateMachine(Protocol):
         ...
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next entry and return one encoded Result per submission, in order.
+        """Apply the next log entry, and return one encoded Result per command in it, in order.
 
         `submissions` is the payload as the leader parsed it at admission. If it is None, the
         payload is parsed here; an unparsable batch has no results and only advances the applied
@@ -134,7 +141,8 @@ class StateMachine(Protocol):
         ...
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Run `query` against the applied state, after its rows are written to the engine.
+        """Run `query` against this state machine's data. Call this only after the rows of all
+        applied entries are written to the storage engine.
 
         `log_time` (ms) is the group's log time on this replica, at least the stamp of the last
         applied entry. `last_index` is the last index of this replica's log.
@@ -142,8 +150,8 @@ class StateMachine(Protocol):
         ...
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the maintenance commands that are due at `log_time` (the cluster's clock, in
-        milliseconds), at most one of each kind.
+        """Return the maintenance commands that are due, at most one of each kind. `log_time` is the
+        cluster's clock: the millisecond timestamp that the leader writes into log entries.
 
         The leader proposes them. Examples are automatic compaction and lease expiry.
         """
@@ -152,7 +160,8 @@ class StateMachine(Protocol):
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the requests that the leader should send to other groups now.
+        """Return the commands that this group's leader should send to other Raft groups now, for
+        example to continue a transaction.
 
         Requests that are already in flight are skipped. `level` is the cluster's feature level.
         """
@@ -172,5 +181,5 @@ class StateMachine(Protocol):
 
 
 def parse_batch(payload: bytes) -> list[Submission]:
-    """Return the submissions in an entry's payload. Raise ``DecodeError`` if it is malformed."""
+    """Return the commands in a log entry's `payload`. Raise ``DecodeError`` if it is malformed."""
     return CommandBatch.FromString(payload).submissions[:]

@@ -74,7 +74,9 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """A node to connect to. Before the handshake, ``name`` may be empty and ``identity`` 0."""
+    """A node to connect to. Its ``name`` may be empty and its id (``identity``) 0 until the node
+    has reported them on a connection.
+    """
 
     address: str
     name: str = ""
@@ -156,11 +158,13 @@ class Configuration:
         return iter(sorted(self.all_voters() | frozenset(self.learners)))
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the node of `replica`, or None if the replica is not a member."""
+        """Return the id of the node that hosts `replica`, or None if the replica is not a
+        member.
+        """
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
-        """Return the newest replica on the node `identity`, or None if it has none."""
+        """Return the newest replica on the node with the id `identity`, or None if it has none."""
         replicas = [member.replica for member in self.members if member.identity == identity]
         return max(replicas, default=None)
 
@@ -266,7 +270,9 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """The response to a VoteRequest. Only Multi-Paxos includes the voter's last log position."""
+    """The response to a VoteRequest. It includes the voter's last log position only if the group
+    runs Multi-Paxos instead of Raft.
+    """
 
     term: int
     granted: bool
@@ -429,7 +435,9 @@ class HeartbeatResponse:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Sends the leader's commit index when no AppendRequest is due. It has no response."""
+    """Tells a follower the leader's commit index when there are no log entries to send with it. It
+    has no response.
+    """
 
     term: int
     commit: int
@@ -505,14 +513,17 @@ class StateDamage:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWanted:
-    """Requests a snapshot from the leader because the sender lost its state, but not its log."""
+    """Requests a snapshot from the leader. The sender has lost its state machine data, but still
+    has its log.
+    """
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class GroupCall:
-    """A node's internal command for the leader of a group, as an encoded CommandBatch.
+    """A command that a node generated itself and sends to the leader of a Raft group, as an encoded
+    CommandBatch.
 
     It is addressed to a node, so its envelope has no replica ids. See
     ``multigroup/group_requests.py``.
@@ -524,7 +535,7 @@ class GroupCall:
 
 @dataclass(frozen=True, slots=True)
 class GroupAnswer:
-    """The response to a GroupCall: an encoded Result."""
+    """A group leader's response to another node's command (``GroupCall``), as an encoded Result."""
 
     number: int
     result: bytes

@@ -51,7 +51,7 @@ Item = TypeVar("Item")
 
 
 class RoundRobin(Generic[Item]):
-    """One FIFO queue per connection, served in rotation.
+    """One FIFO queue of items per client connection. The queues take turns to supply the next item.
 
     A client that queues thousands of scans therefore cannot starve other clients.
 
@@ -101,7 +101,9 @@ class RoundRobin(Generic[Item]):
         return connection, request, item
 
     def pause(self, connection: int) -> None:
-        """Skip `connection` until it is resumed."""
+        """Stop taking items from the queue of the client `connection` until :meth:`resume` is
+        called.
+        """
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
@@ -117,7 +119,9 @@ class RoundRobin(Generic[Item]):
         return [item for _, item in queue]
 
     def empty(self) -> Iterator[tuple[int, int, Item]]:
-        """Remove and yield all items, including paused ones, and reset all connections."""
+        """Remove and yield all queued items, including those of paused connections. Afterwards, no
+        connection is paused.
+        """
         ready, paused = self._ready, self._paused
         self._ready, self._paused = OrderedDict(), {}
         for queues in (ready, paused):
@@ -127,7 +131,9 @@ class RoundRobin(Generic[Item]):
 
 
 class ReadQueue:
-    """The pending queries of one replica. ``on_blocked`` is called when a lock blocks a query."""
+    """The pending queries of one replica. ``on_blocked`` is called when a query must wait because a
+    transaction has locked its keys.
+    """
 
     def __init__(
         self, replica: ReplicaBase, config: Config, *, on_blocked: Callable[[], None]
@@ -199,8 +205,8 @@ class ReadQueue:
     # --- Running queries ---
 
     def serve(self, outbox: Outbox) -> None:
-        """Run the queries that are ready. Stop early when ``outbox.budget``, which limits the work
-        done in one call, is used up.
+        """Run the queries that are ready. Stop early at the limits on keys, rows and reply bytes in
+        ``outbox.budget``.
 
         ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
         Remaining queries continue in the next call, which follows immediately. A long scan advances
@@ -232,7 +238,8 @@ class ReadQueue:
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
         """Queue `queries` for execution. The log is already applied far enough to answer them. A
-        single-key read runs immediately if no other is queued and ``responses.budget`` allows it.
+        single-key read runs immediately if no other is queued and the read limits in
+        ``responses.budget`` have not been reached.
         """
         budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -246,7 +253,9 @@ class ReadQueue:
                 points.put(connection, request, read)
 
     def _run_point_reads(self, responses: "ReadResponses") -> None:
-        """Run queued single-key reads until ``responses.budget`` allows no more reads or bytes."""
+        """Run queued single-key reads. Stop when the limit on reads or on reply bytes in
+        ``responses.budget`` is reached.
+        """
         budget = responses.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
             connection, request, read = self._points.take()
@@ -270,8 +279,8 @@ class ReadQueue:
             self._ranges.put(connection, request, read)
 
     def _advance_ranges(self, responses: "ReadResponses") -> None:
-        """Read up to ``scan_slice_rows`` more rows for each queued range query. Stop early when
-        ``responses.budget`` allows no more rows or bytes.
+        """Read up to ``scan_slice_rows`` more rows for each queued range query. Stop early when the
+        limit on rows or on reply bytes in ``responses.budget`` is reached.
         """
         replica = self._replica
         budget = responses.budget
@@ -419,7 +428,7 @@ class ReadQueue:
 
 class ReadResponses:
     """Collects query results by client connection. The size of each result is subtracted from
-    ``budget``, which limits how much work the node does without a pause.
+    ``budget``, which limits how much the node reads before it returns to its other work.
     """
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")

@@ -177,7 +177,9 @@ class Replica(ReplicaBase):
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
-        """Append a configuration entry, if this replica is the leader and a change is allowed."""
+        """Append a log entry that changes the group's membership to `configuration`, and return it.
+        Return a ProposeRejection if this replica is not the leader or the change is not allowed.
+        """
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
     def caught_up(self) -> set[ReplicaId]:
@@ -210,7 +212,9 @@ class Replica(ReplicaBase):
         return not self.requests.has_new
 
     def drain(self, outbox: Outbox) -> None:
-        """Process one batch of the consensus core's output. Repeat until none is left."""
+        """Process one batch of output from the consensus algorithm, such as messages to send and
+        entries to store. Call this repeatedly until no output is left.
+        """
         ready = self.consensus.ready()
         for change in ready.transitions:
             details: dict[str, str | int] = {
@@ -263,7 +267,9 @@ class Replica(ReplicaBase):
         )
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
-        """Handle a durable write: confirm its entries and send the messages that waited for it."""
+        """Handle a completed sync of the write-ahead log. Report the synced entries to the
+        consensus algorithm, and send the messages in `held`, which were waiting for the sync.
+        """
         index, term = held.last
         if index:
             self.consensus.appended(index, term)
@@ -275,7 +281,7 @@ class Replica(ReplicaBase):
 
     def apply(self, outbox: Outbox) -> None:
         """Apply committed log entries to the state machine, and reply to their clients. Stop early
-        when the number of commands that ``outbox.budget`` allows is used up.
+        when the limit on commands in ``outbox.budget`` is reached.
         """
         self._turns_waited = 0
         budget = outbox.budget
@@ -360,7 +366,8 @@ class Replica(ReplicaBase):
     # --- Checkpoints and snapshots ---
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
-        """Compact the log after the checkpoint at `checkpoint_index` has become durable.
+        """Discard old log entries, now that the state machine's data is durable up to the log index
+        `checkpoint_index`. Such a flush of the data is called a checkpoint.
 
         Keep a tail for slow followers and the entries that snapshot receivers need, unless the log
         is too long. `log_bytes_max` is this replica's share of the node's limit.
@@ -390,7 +397,9 @@ class Replica(ReplicaBase):
         )
 
     def lose_state(self, outbox: Outbox) -> None:
-        """Mark the state as lost or corrupt, and stop serving from it until a snapshot arrives."""
+        """Mark this replica's state machine data as lost or corrupt. The replica stops serving from
+        it until a snapshot arrives.
+        """
         if self.consensus.rebuilding:
             return
         self.consensus.lose_state()
@@ -403,7 +412,8 @@ class Replica(ReplicaBase):
     def install(
         self, space: int, machine: StateMachine, meta: SnapshotMeta, *, keeps_log: bool
     ) -> None:
-        """Switch to the rows of a snapshot that the consensus core has accepted.
+        """Replace this replica's data with a received snapshot that the consensus algorithm has
+        accepted.
 
         The rows are durable under the new key prefix `space`. One write-ahead log record makes the
         switch, and the old rows are deleted once that record is durable.

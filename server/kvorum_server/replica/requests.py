@@ -55,7 +55,9 @@ NODES = -1
 
 @dataclass(slots=True)
 class Pending:
-    """An entry that this leader appended, and the clients that wait for it."""
+    """A log entry that this leader has appended but not yet applied, and the clients that wait for
+    its results.
+    """
 
     term: int
     batch: Batch
@@ -96,7 +98,9 @@ class Requests:
 
     @property
     def pending_commands(self) -> int:
-        """The number of admitted commands without a reply, including the node's own."""
+        """The number of accepted commands that have no reply yet. This includes commands that the
+        node generated itself.
+        """
         return self._pending_commands
 
     # --- Admission ---
@@ -191,7 +195,8 @@ class Requests:
                 replica.reply(connection, [request], [unknown], outbox)
 
     def submit_own(self, submission: Submission) -> None:
-        """Queue a maintenance command, unless one of the same kind is in flight.
+        """Queue `submission`, a maintenance command that the node generated, such as lease expiry.
+        Do nothing if a command of the same kind is in flight.
 
         Each kind has its own slot, so that no kind can starve another. The caller submits the
         command again at a later tick if it is still due.
@@ -222,8 +227,8 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Add the postponed commands to the next log entry. These commands finish transactions.
-        They were postponed so that they could share a log entry with other commands.
+        """Add the postponed commands that finish transactions to the next log entry. They were
+        postponed so that they could share a log entry with other commands.
 
         Their locks are then released before later commands run.
         """
@@ -237,9 +242,9 @@ class Requests:
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Schedule all postponed commands for appending to the log. The node's follow-up commands
-        and the commands that finish transactions are postponed by up to one tick. This lets them
-        share a log entry with other commands.
+        """Schedule all postponed commands for appending to the log. Commands that continue or
+        finish transactions may be postponed by up to one timer tick, so that they can share a log
+        entry with other commands.
         """
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
@@ -337,8 +342,8 @@ class Requests:
         return None
 
     def _propose_follow_ups(self, level: int) -> None:
-        """Append the commands queued by ``queue_follow_up`` to the log. If the log is full, the
-        remaining commands stay queued.
+        """Append the queued commands that this node generated itself, usually to continue
+        transactions. If the log is full, the remaining commands stay queued.
         """
         self._log_was_full = False
         for admitted in self.follow_ups.values():
@@ -371,7 +376,9 @@ class Requests:
     # --- Replying ---
 
     def take(self, entry: Entry) -> Batch | None:
-        """Remove and return the batch of `entry`, or None if this leader did not append it."""
+        """Remove and return the batch of pending commands that the log entry `entry` contains.
+        Return None if this leader did not append the entry.
+        """
         pending = self._pending.pop(entry.index, None)
         if pending is None:
             return None
@@ -380,7 +387,9 @@ class Requests:
         return pending.batch
 
     def reply_to_batch(self, batch: Batch, results: list[bytes], outbox: Outbox) -> None:
-        """Send each client of `batch` its results."""
+        """Send `results`, one for each command in `batch`, to the clients that sent these
+        commands.
+        """
         replica = self._replica
         position = 0
         moments = (
@@ -436,7 +445,7 @@ class Requests:
             self._replica.reply(connection, [request], [result], outbox)
 
     def reject_all_reads(self, outbox: Outbox) -> None:
-        """Reject all pending queries, because the state is lost."""
+        """Reject all pending queries, because this replica's state machine data is lost."""
         for connection, request in self.reads.close():
             self._replica.reply(connection, [request], [REBUILDING], outbox)
 

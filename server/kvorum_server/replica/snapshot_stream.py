@@ -38,7 +38,7 @@ def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
 
 
 class SnapshotSender:
-    """The sending end of one transfer to one replica.
+    """Sends one snapshot to one follower, chunk by chunk.
 
     A chunk holds at most ``snapshot_chunk_bytes``; a larger row gets its own chunk. Only
     unacknowledged chunks are kept in memory, at most ``snapshot_window`` of them. The only cost of
@@ -129,7 +129,9 @@ class SnapshotSender:
         return True
 
     def tick(self) -> bool:
-        """Count a tick without progress. Return False if the transfer has timed out."""
+        """Count a timer tick without progress. Return False if the snapshot transfer has
+        timed out.
+        """
         self._idle_ticks += 1
         if self._idle_ticks % RESEND_TICKS == 0 and self._unacknowledged:
             self._resend_from = self._unacknowledged[0].number
@@ -189,6 +191,8 @@ class SnapshotReceiver:
         return rows + self._meta_rows if chunk.last else rows
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Count a tick without a chunk. Return False if the sender has timed out."""
+        """Count a timer tick in which no snapshot chunk arrived. Return False if the sender has
+        timed out.
+        """
         self._idle_ticks += 1
         return self.complete or self._idle_ticks < timeout_ticks

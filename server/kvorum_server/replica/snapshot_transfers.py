@@ -114,7 +114,8 @@ class SnapshotTransfers:
             self._wanted.add(target)
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
-        """Schedule a snapshot for a follower that lost its state, unless one is being sent.
+        """Schedule a snapshot for the follower `target`, which has lost its state machine data. Do
+        nothing if one is already being sent to it.
 
         The follower repeats its request and keeps acknowledging entries. Its matched index is
         therefore no sign of progress, and the transfer ends when the last chunk is acknowledged. If
@@ -141,7 +142,7 @@ class SnapshotTransfers:
         self.rebuilding.discard(target)
 
     def produce(self, outbox: Outbox) -> None:
-        """Start the scheduled transfers and send a bounded number of chunks.
+        """Start the scheduled snapshot transfers to followers, and send a bounded number of chunks.
 
         Call this after the applied rows are written to the engine, so that an engine snapshot
         contains exactly the applied state. Each follower has at most one transfer, which keeps one
@@ -183,14 +184,15 @@ class SnapshotTransfers:
         self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """Append the applied `entry` to the on-disk copy of the log from which snapshot receivers
-        catch up. Do nothing if no such copy is being kept.
+        """Append the applied `entry` to the temporary on-disk copy of recent log entries. Followers
+        receive these entries after installing a snapshot. Do nothing if there is no such copy.
         """
         if self._tail is not None:
             self._tail.add(entry)
 
     def needed_from(self) -> int | None:
-        """Return the index after which snapshot receivers still need log entries, or None.
+        """Return the log index after which entries are still needed by followers that are receiving
+        a snapshot. Return None if none are needed.
 
         The log is not compacted past this index unless it exceeds its memory limit. In that case,
         followers get the entries from disk (see ``log_tail.py``).
@@ -199,7 +201,9 @@ class SnapshotTransfers:
         return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
 
     def forget_tail(self) -> None:
-        """Discard the log entries that were kept on disk for snapshot receivers."""
+        """Discard the on-disk copy of recent log entries, which was kept so that followers could
+        catch up after installing a snapshot.
+        """
         if self._tail is not None:
             self._abandoned_spaces.append(self._tail.space)
             self._tail = None
@@ -237,7 +241,7 @@ class SnapshotTransfers:
         return self._budget > 0 and any(sender.can_produce for sender in self._senders.values())
 
     def acknowledged(self, source: ReplicaId, message: SnapshotResponse) -> None:
-        """Handle the receiver's response to a chunk."""
+        """Handle a follower's response to a snapshot chunk."""
         sender = self._senders.get(source)
         if sender is None or sender.transfer != message.transfer:
             return
@@ -346,7 +350,7 @@ class SnapshotTransfers:
         return receiver
 
     def abandon(self) -> None:
-        """Cancel the incoming transfer and mark its rows for deletion."""
+        """Cancel the incoming snapshot transfer, and mark the rows received so far for deletion."""
         if self.receiver is not None:
             self._abandoned_spaces.append(self.receiver.space)
             self.receiver = None
@@ -360,7 +364,9 @@ class SnapshotTransfers:
 
     @property
     def in_progress(self) -> bool:
-        """Whether any transfer or cleanup is pending."""
+        """Whether a snapshot transfer is pending, a follower is catching up after one, or the rows
+        of a finished or cancelled transfer await deletion.
+        """
         return bool(
             self._senders
             or self._wanted
@@ -372,7 +378,8 @@ class SnapshotTransfers:
     # --- Time ---
 
     def tick(self, outbox: Outbox) -> None:
-        """End completed and stalled transfers, and request a snapshot if this replica needs one.
+        """End completed and stalled snapshot transfers. Request a snapshot if this replica needs
+        one.
 
         A transfer is complete when the follower acknowledges its index. After
         ``snapshot_timeout_ticks`` without progress, the follower is probed again and gets a new

@@ -84,7 +84,8 @@ class StateCheckResult:
 def compare_hashes(
     configuration: Configuration, index: int, log_time: int, hashes: dict[ReplicaId, int]
 ) -> StateCheckResult:
-    """Compare the replicas' hashes at `index`.
+    """Compare `hashes`, which the replicas computed over their data at the log index `index`.
+    Return the majority's hash and the replicas that differ.
 
     >>> trio = Configuration.initial((11, 22, 33))
     >>> compare_hashes(trio, 7, 0, {1: 5, 2: 5, 3: 5}).differs
@@ -115,7 +116,8 @@ def _names(replicas: tuple[ReplicaId, ...]) -> str:
 
 
 class StateCheck:
-    """The current consistency check round of one replica, and the result of the last.
+    """Runs one replica's part of the consistency check, which compares hashes of the replicas'
+    data. It also keeps the result of the last check.
 
     A group runs one round at a time:
 
@@ -167,7 +169,9 @@ class StateCheck:
     # --- On every replica ---
 
     def applied(self, entry: Entry, *, hash_due: bool) -> None:
-        """Record an applied entry. `hash_due` means that it starts a consistency check."""
+        """Record that the log entry `entry` was applied. `hash_due` means that the entry tells all
+        replicas to hash their data for a consistency check.
+        """
         if hash_due:
             self._due_index = entry.index
             self._entry = (entry.index, entry.stamp)
@@ -184,7 +188,9 @@ class StateCheck:
         return self._due_index is not None
 
     def start_hashing(self, engine: Engine, space: int) -> None:
-        """Start hashing the state if due. Call after the applied rows are written to the engine."""
+        """Start hashing this replica's data if a consistency check is waiting for that. Call this
+        after the applied rows are written to the storage engine.
+        """
         if self._due_index is not None:
             self._stop_hashing()
             self._hasher = StateHasher(index=self._due_index, view=engine.snapshot(), space=space)
@@ -192,7 +198,9 @@ class StateCheck:
             self._hash_ticks = 0
 
     def tick(self, connected: Collection[NodeId], outbox: Outbox) -> None:
-        """Hash some rows, report the hash if complete, and propose a check if one is due."""
+        """Advance the consistency check. Hash some more of this replica's rows, and report the hash
+        to the leader when it is complete. Propose a new check if one is due.
+        """
         if self._hasher is not None:
             self._hash_ticks += 1
             state_hash = self._hasher.advance(self._config.state_hash_slice_rows)
@@ -245,7 +253,7 @@ class StateCheck:
         return own is not None and own.index == message.index and own.hash != message.hash
 
     def reset(self) -> None:
-        """Discard the current hash, because the state was replaced or lost."""
+        """Discard the hash of this replica's data, because that data was replaced or lost."""
         self._stop_hashing()
         self._due_index = self._own = None
 
@@ -257,7 +265,9 @@ class StateCheck:
     # --- On the leader ---
 
     def lose_leadership(self) -> None:
-        """Discard the followers' hashes and the last result, after losing leadership."""
+        """Discard the followers' data hashes and the result of the last consistency check, because
+        this replica is no longer the leader.
+        """
         self._hashes.clear()
         self._hashes_index = 0
         self._wanted = False
@@ -266,7 +276,8 @@ class StateCheck:
 
     @property
     def lacks_majority(self) -> bool:
-        """Whether replicas differ with no majority, so the leader's state may be corrupt.
+        """Whether the replicas' data hashes differ and none has a majority. In that case even the
+        leader's data may be corrupt.
 
         This raises an alarm, but nothing is repaired automatically. The leader sends no snapshots,
         so that a lagging replica cannot turn a corrupt state into the majority.
@@ -278,11 +289,13 @@ class StateCheck:
         )
 
     def request(self) -> None:
-        """Request a consistency check now, on behalf of an operator."""
+        """Request a check that all replicas hold the same data, on behalf of an operator."""
         self._wanted = True
 
     def receive(self, source: ReplicaId, message: StateHash, outbox: Outbox) -> None:
-        """Record another replica's hash. Hashes of earlier checks are ignored."""
+        """Record the hash that the replica `source` computed over its data. Hashes from earlier
+        consistency checks are ignored.
+        """
         if not self._replica.is_leader or message.index < self._hashes_index:
             return
         if message.index > self._hashes_index:

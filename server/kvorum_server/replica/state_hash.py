@@ -26,7 +26,7 @@ _ROW = blake2b(digest_size=HASH_BYTES, key=b"kvorum state row")
 
 
 def row_hash(key: bytes, value: bytes) -> int:
-    """Return the hash of one row. `key` starts with the table.
+    """Return the hash of one storage row. The first byte of `key` identifies the row's table.
 
     >>> row_hash(b"ab", b"c") == row_hash(b"a", b"bc")
     False
@@ -59,7 +59,8 @@ def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
-    """Yield the rows that are equal on all replicas at the same applied index.
+    """Yield the storage rows that must be equal on all replicas that have applied the same log
+    entries.
 
     Keys are returned without the space prefix. All rows are shared except these:
 
@@ -100,7 +101,9 @@ class StateHasher:
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
-        """Hash about `rows_max` rows; large rows count as several. Return the hash when done."""
+        """Hash about `rows_max` more storage rows; large rows count as several. Return the hash of
+        the replica's data when it is complete, otherwise None.
+        """
         total = self._sum
         budget = rows_max
         for row in self._rows:

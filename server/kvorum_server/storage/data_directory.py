@@ -48,7 +48,7 @@ _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")
 
 @dataclass(frozen=True, slots=True)
 class OpenLog:
-    """The open log of a starting node.
+    """The write-ahead log that a node has opened at startup, and the data recovered from it.
 
     If the previous log was just quarantined, ``damage`` is the error and ``moved_to`` the new
     location.
@@ -69,7 +69,8 @@ class OpenLog:
 def open_log(
     data: Path, *, segment_bytes: int, new_identity: Callable[[], int], may_join: bool
 ) -> OpenLog:
-    """Open the write-ahead log. If it is corrupt and `may_join` is true, start an empty one.
+    """Open the write-ahead log. If it is corrupt and the node may rejoin its cluster (`may_join`),
+    start an empty log.
 
     `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
     place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
@@ -169,7 +170,9 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the state and log directories belong to different nodes."""
+    """Raise IncompleteDirectory if the RocksDB directory in `data` belongs to another node than
+    `identity`, the owner of the write-ahead log.
+    """
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
@@ -193,7 +196,7 @@ def _owner(path: Path) -> str:
 
 
 def check_state_not_empty(data: Path) -> None:
-    """Raise IncompleteDirectory if the state directory exists but is empty.
+    """Raise IncompleteDirectory if the state directory (for RocksDB's files) exists but is empty.
 
     Call this only if the log shows that the node has stored state before. A node never leaves the
     directory empty, so it is probably the mount point of a missing disk. If all nodes started new
@@ -212,7 +215,9 @@ def check_state_not_empty(data: Path) -> None:
 
 
 def make_state_directory(data: Path, identity: NodeId) -> None:
-    """Create the state directory atomically, with ``identity.txt``, so that it is never empty."""
+    """Atomically create the state directory (for RocksDB's files). It contains ``identity.txt``
+    from the start, so that it is never empty.
+    """
     state = data / STATE_DIRECTORY
     if state.exists() or state.is_symlink():
         return
@@ -225,13 +230,17 @@ def make_state_directory(data: Path, identity: NodeId) -> None:
 
 
 def _write_owner(path: Path, identity: NodeId) -> None:
-    """Write the identity file. It is optional, so errors such as a full disk are ignored."""
+    """Write the node id `identity` to the file `path`. The file is optional, so errors such as a
+    full disk are ignored.
+    """
     with contextlib.suppress(OSError):
         path.write_text(f"{identity:016x}\n", encoding="utf-8")
 
 
 def record_owner(data: Path, identity: NodeId) -> None:
-    """Write ``identity.txt`` to the state directory, unless a valid one exists."""
+    """Write the node id `identity` to ``identity.txt`` in the RocksDB directory, unless a valid
+    file exists.
+    """
     path = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(path):
         _write_owner(path, identity)
@@ -246,7 +255,9 @@ class DirectoryMonitor:
         }
 
     def check(self) -> None:
-        """Raise DirectoryGone if a path no longer refers to the original directory."""
+        """Raise DirectoryGone if one of the monitored directories was deleted, moved or mounted
+        over.
+        """
         for path, inode in self._places.items():
             if _inode(path) != inode:
                 raise DirectoryGone(str(path))
@@ -270,7 +281,8 @@ def _open_wal(
 
 
 def must_join(data: Path, recovered: Recovered) -> bool:
-    """Return whether the node has lost its log, and so may only join a running cluster.
+    """Return whether the node has lost its write-ahead log. If so, it may only join a running
+    cluster, and must not bootstrap a new one.
 
     Otherwise three nodes corrupted at the same time would bootstrap an empty cluster in place of
     their own. The quarantine directory is the only record of the loss, so it must not be removed
@@ -289,7 +301,8 @@ def quarantines(data: Path) -> list[Path]:
 
 
 def quarantine(data: Path, damage: WalDamage) -> Path:
-    """Move the log and state into quarantine and return its path. Raise OSError on failure.
+    """Move the corrupt write-ahead log and the RocksDB files into a quarantine directory, and
+    return its path. Raise OSError on failure.
 
     The log must be closed, but its lock may be held. The log moves last. After a crash, the next
     start finds the same corruption and resumes with the newest quarantine, which has no log yet. A
@@ -326,7 +339,8 @@ def _move(data: Path, part: str, target: Path) -> None:
 
 
 def mark_state_corrupt(data: Path, damage: StorageError) -> None:
-    """Mark the state as corrupt for the next start. Raise OSError on failure.
+    """Write a marker file that tells the next start that the RocksDB data is corrupt. Raise OSError
+    on failure.
 
     A running node calls this when it detects corrupt rows, and then stops.
     """
@@ -338,14 +352,17 @@ def mark_state_corrupt(data: Path, damage: StorageError) -> None:
 
 
 def recorded_corruption(data: Path) -> str:
-    """Return the corruption recorded by an earlier run, or an empty string."""
+    """Return the error message that an earlier run saved when it found the RocksDB data corrupt.
+    Return an empty string if there is none.
+    """
     path = data / STATE_DIRECTORY / DAMAGE_FILE
     with _usable(path.parent):
         return path.read_text("utf-8", errors="replace").strip() if path.exists() else ""
 
 
 def quarantine_state(data: Path, damage: StorageError) -> Path:
-    """Move the closed state into quarantine and return its path. Raise OSError on failure.
+    """Move the files of the closed, corrupt RocksDB database into a quarantine directory, and
+    return its path. Raise OSError on failure.
 
     If the state is a mount point, its files move into a subdirectory instead. The node keeps its
     identity and gets a new state from its peers (``node/state_opening.py``).

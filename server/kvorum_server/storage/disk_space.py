@@ -48,7 +48,7 @@ def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int
 
 
 def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:
-    """Return the free space at which a full node accepts writes again.
+    """Return the free disk space, in bytes, at which a node with a full disk accepts writes again.
 
     The margin above the reserve keeps the node from switching back and forth. It is at most an
     eighth of the space outside the reserve, so that a small volume can reach it.

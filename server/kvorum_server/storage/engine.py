@@ -29,7 +29,9 @@ class EngineStats:
 
 
 class EngineSnapshot(Protocol):
-    """A point-in-time view of the rows. It costs nothing until the engine is written to."""
+    """A point-in-time view of a storage engine's rows. It costs nothing until the engine is written
+    to.
+    """
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a row, or None if it is absent."""
@@ -77,11 +79,13 @@ class Engine(Protocol):
         ...
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space, which is the key prefix of one replica."""
+        """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
         ...
 
     def spaces(self) -> list[int]:
-        """Return the spaces (replica key prefixes) that have at least one row, ascending."""
+        """Return the numbers of the replicas' key prefixes that have at least one row,
+        ascending.
+        """
         ...
 
     def stats(self) -> EngineStats:
@@ -93,7 +97,9 @@ class Engine(Protocol):
         ...
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return whether the unflushed rows fit in `free_bytes`."""
+        """Return whether the rows that are still only in memory fit in `free_bytes` of
+        disk space.
+        """
         ...
 
     def close(self) -> None:

@@ -51,7 +51,9 @@ class DiskTooFull(StorageError):
 
 
 class IncompleteDirectory(StorageError):
-    """The log or the state is missing, or they belong to different nodes."""
+    """The data directory lacks the write-ahead log or the RocksDB data, or the two belong to
+    different nodes.
+    """
 
     def __init__(
         self,
@@ -65,7 +67,7 @@ class IncompleteDirectory(StorageError):
 
 
 class LogNotMovable(StorageError):
-    """A corrupt log cannot be quarantined because its directory is a mount point."""
+    """A corrupt write-ahead log cannot be moved aside because its directory is a mount point."""
 
     def __init__(self, log: str, place: str) -> None:
         super().__init__(
@@ -132,7 +134,7 @@ class EngineDamage(StorageError):
 
     @property
     def is_corruption(self) -> bool:
-        """Whether the rows are corrupt or missing, rather than inaccessible.
+        """Whether this error means that stored data is corrupt or missing, not just inaccessible.
 
         If they are only inaccessible, for example on a full disk, quarantine would not help.
 
@@ -156,7 +158,9 @@ class StateDamaged(StorageError):
 
 
 class StateBeyondRepair(StorageError):
-    """The state is corrupt and can be rebuilt neither from the truncated log nor from a peer."""
+    """A group's state machine data is corrupt and cannot be rebuilt. Its log has been truncated,
+    and no other voter has a copy.
+    """
 
     def __init__(self, damage: StorageError, group: int) -> None:
         super().__init__(

@@ -38,7 +38,8 @@ class Extent:
         return EXTENT_BYTES if self._file is not None else 0
 
     def write(self, boot: int, segment: int) -> bool:
-        """Record `segment` as the newest. Return False, keeping the old value, on a full disk.
+        """Record `segment` as the number of the newest write-ahead log file. If the disk is full,
+        keep the old number and return False.
 
         Raise OSError for other failures.
         """
@@ -77,8 +78,8 @@ class Extent:
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """Detect missing files at the end of the write-ahead log. `segments` are the segment numbers
-    found on disk. If the extent file records a higher one, return the first missing number.
+    """Detect missing files at the end of the write-ahead log. `segments` are the file numbers found
+    on disk. If a higher number was recorded as the newest, return the first missing number.
 
     Return None if there is none, or if the extent file is missing, corrupt or stale.
 

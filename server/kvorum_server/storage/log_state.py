@@ -39,7 +39,8 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 
 @dataclass(slots=True)
 class ReplicaState:
-    """The metadata of one replica in the write-ahead log: term, vote, log bounds and checkpoint.
+    """The metadata of one replica in the write-ahead log. It includes the term, the vote, the range
+    of log indexes, and the index up to which the state machine's data is on disk.
 
     The replica's entries are ``start_index`` + 1 to ``last_index``.
 
@@ -228,8 +229,8 @@ class LogState:
         return [*records, StateLost(*place)] if held.state_lost else records
 
     def frames(self) -> list[Frame]:
-        """Return the node's identity, the bootstrap record and the metadata of all replicas as
-        encoded records. Every new segment of the write-ahead log starts with these records.
+        """Return the node's identity, the record of how the cluster was formed, and the metadata of
+        all replicas as encoded records. Every new segment of the write-ahead log starts with them.
         """
         node: list[Record] = [NodeIdentity(self.identity, self.boot)]
         if self.bootstrap is not None:
@@ -246,7 +247,9 @@ class LogState:
 
     @classmethod
     def from_frames(cls, frames: Sequence[Frame]) -> "LogState":
-        """Decode the output of :meth:`frames`. Raise CorruptRecord if it is invalid."""
+        """Build a LogState from `frames`, the encoded records that :meth:`frames` returns. Raise
+        CorruptRecord if they are invalid.
+        """
         result = cls(identity=0, boot=0)
         for kind, group, replica, body in frames:
             if kind == RecordKind.REPLICA_STATE:
@@ -392,7 +395,9 @@ class LiveEntries:
                     self.supersede(group, 0)
 
     def extend(self, group: GroupId, first: int, last: int) -> None:
-        """Record that entries `first` to `last` of a group are in the newest segment."""
+        """Record that the log entries `first` to `last` of `group` are in the newest segment file
+        of the write-ahead log.
+        """
         newest = self._segments[next(reversed(self._segments))]
         lowest, highest = newest.get(group, (first, first - 1))
         assert first == highest + 1, f"entry {first} of group {group} follows {highest}"

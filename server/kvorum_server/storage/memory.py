@@ -106,12 +106,14 @@ class MemoryEngine:
         """Do nothing, because the rows are never durable."""
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space, which is the key prefix of one replica."""
+        """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
         start, end = space_prefix(space), space_prefix(space + 1)
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
 
     def spaces(self) -> list[int]:
-        """Return the spaces (replica key prefixes) that have at least one row, ascending."""
+        """Return the numbers of the replicas' key prefixes that have at least one row,
+        ascending.
+        """
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:

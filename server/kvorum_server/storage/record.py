@@ -98,7 +98,8 @@ class NodeIdentity:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapRecord:
-    """The cluster's bootstrap record, a serialized ``peer_pb2.Bootstrap``.
+    """The write-ahead log record that stores how the cluster was first formed, as a serialized
+    ``peer_pb2.Bootstrap``.
 
     Only an operator's recovery replaces it (see :class:`ClusterRecovered`).
     """
@@ -212,7 +213,8 @@ class ClusterRecovered:
 
 @dataclass(frozen=True, slots=True)
 class StateLost:
-    """The replica's rows are missing or corrupt, but its log and vote are intact.
+    """Records that a replica's state machine data is missing or corrupt. Its log and vote are
+    intact.
 
     The replica must rebuild its state, and serves no requests until a :class:`StateRebuilt` or
     :class:`SnapshotInstalled` record follows.
@@ -225,7 +227,7 @@ class StateLost:
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
     """Records that a replica has rebuilt its lost state machine data up to the log entry ``index``.
-    The new rows are stored under the key prefix number ``space``.
+    ``space`` is the number of the storage key prefix that holds the new rows.
 
     The log is unchanged and still contains all entries after ``index``, which are applied again.
     """

@@ -90,7 +90,9 @@ class Recovered:
 
 @dataclass(slots=True)
 class FoundLog:
-    """A log that has been read and repaired. The last of ``segments`` is the active one."""
+    """A write-ahead log that has been read and repaired at startup. New records are appended to the
+    last of the files ``segments``.
+    """
 
     state: LogState
     live: LiveEntries
@@ -102,7 +104,7 @@ class FoundLog:
     torn_bytes: int
 
     def close(self) -> None:
-        """Close all files, if the log cannot be used."""
+        """Close all files of the write-ahead log. Call this if the log cannot be used."""
         for held in (*self.segments, *self.spares):
             held.file.close()
 
@@ -356,7 +358,9 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
 def _repaired(
     disk: Disk, reading: LogReader, files: Sequence[SegmentFile], segment_bytes: int
 ) -> FoundLog:
-    """Erase everything after the last intact write, and close all but the active segment."""
+    """Erase everything after the last intact write in the write-ahead log. Close the older segment
+    files, which are no longer appended to.
+    """
     segments = [found for found in files if found.number <= reading.end.segment]
     torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)
     spares = list(files[len(segments) :])

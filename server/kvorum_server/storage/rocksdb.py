@@ -249,7 +249,7 @@ class RocksEngine:
         return max(0, left)
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return whether the unflushed rows fit in `free_bytes`."""
+        """Return whether the rows in RocksDB's memtables fit in `free_bytes` of disk space."""
         return free_bytes >= self._memory_bytes() + FLUSH_SLACK_BYTES
 
     def _memory_bytes(self) -> int:

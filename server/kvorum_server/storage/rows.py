@@ -31,7 +31,9 @@ _META = struct.Struct(">HQQQqq")
 
 
 class Table(enum.IntEnum):
-    """The byte of a row key that selects the table. The values are on disk; never renumber them."""
+    """The byte of a storage key that identifies the kind of row. The values are stored on disk, so
+    never renumber them.
+    """
 
     META = 0
     CURRENT = 1
@@ -123,7 +125,8 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 @dataclass(slots=True)  # not frozen, for speed: every write creates one
 class MetaRow:
     """A replica's stored progress: the index, term and timestamp (ms) of its last applied entry,
-    and its current and compacted revisions. The revisions are 0 for the catalog, which has none.
+    and its current and compacted revisions. The revisions are 0 for the group that holds the
+    cluster's metadata (the catalog).
 
     This is the first row of a space and starts with the format number, so a reader can check the
     format before reading other rows. It is written atomically with the rows of every applied entry,

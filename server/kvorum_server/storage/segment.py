@@ -124,7 +124,9 @@ def check_prefix(data: bytes, number: int) -> None:
 
 
 def write_bytes(frames: Sequence[Frame]) -> int:
-    """Return the number of bytes that one atomic write of `frames` takes in a segment."""
+    """Return the number of bytes needed to append the encoded records `frames` to the write-ahead
+    log in one atomic write.
+    """
     return _CLAIM_FRAME_BYTES + sum(_HEAD.size + len(body) for _, _, _, body in frames)
 
 
@@ -232,7 +234,9 @@ def start_frames(previous_end: int, state: LogState) -> list[Frame]:
 
 
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
-    """Decode the output of :func:`start_frames`. Raise CorruptRecord if it is invalid."""
+    """Decode the records `frames` with which a write-ahead log segment starts. Return the end
+    offset of the previous segment and the node's metadata. Raise CorruptRecord if they are invalid.
+    """
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
         raise CorruptRecord(
             "the log segment lacks its start record, which must be the first record in the file"

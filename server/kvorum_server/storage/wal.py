@@ -116,7 +116,8 @@ class WriteAheadLog:
     def open(
         cls, disk: Disk, *, segment_bytes: int, new_identity: Callable[[], int]
     ) -> tuple["WriteAheadLog", Recovered]:
-        """Open or create the log in `disk`, and durably record the new boot count.
+        """Open or create the write-ahead log in `disk`. Durably record the new count of node
+        starts.
 
         Raise WalDamage, NewerFormat, DiskFailure, or NoSpaceLeft if the disk is too full to start.
         All files are closed on failure.
@@ -165,12 +166,14 @@ class WriteAheadLog:
 
     @property
     def reserve_ok(self) -> bool:
-        """Whether all spare segments exist. False means that the disk is too full for them."""
+        """Whether all log files that are preallocated for future writes exist. False means that the
+        disk is too full for them.
+        """
         return len(self._spares) >= SPARE_SEGMENTS
 
     @property
     def disk_bytes(self) -> int:
-        """The total size of the log's files, including spares."""
+        """The total size of the write-ahead log's files, including preallocated, unused ones."""
         return self._disk_bytes + self._extent.size_bytes
 
     @property
@@ -330,7 +333,8 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """Allocate a segment that an append needs now. If the disk is full, the log stays usable.
+        """Create a log segment file that an append needs now. If the disk is full, the write-ahead
+        log stays usable.
 
         Raise NoSpaceLeft in that case, and DiskFailure for any other error.
         """
@@ -398,7 +402,7 @@ class WriteAheadLog:
             raise DiskFailure("write", str(error)) from error
 
     def _allocate_spares(self) -> None:
-        """Allocate the missing spare segments, if the disk has space."""
+        """Preallocate empty log files until SPARE_SEGMENTS of them exist or the disk is full."""
         while len(self._spares) < SPARE_SEGMENTS:
             number = self._segments[-1].number + len(self._spares) + 1
             try:
@@ -407,7 +411,7 @@ class WriteAheadLog:
                 return
 
     def _remove_old_segments(self) -> None:
-        """Remove the segments that no replica needs, oldest first.
+        """Delete the write-ahead log files whose entries no replica needs, oldest first.
 
         A segment is unneeded when all its entries are truncated or superseded, and the records that
         did so are durable. Each removal is synced separately, so that a crash cannot leave a gap.

@@ -99,9 +99,10 @@ class CallGuard:
         self._write_audit = write_audit
 
     def accounts_version(self) -> object:
-        """Return a value that changes whenever a caller may have lost access.
+        """Return a value that changes whenever a user's permissions or token may have become
+        invalid.
 
-        Tokens expire in log time, so the value also changes with each second of it.
+        Tokens expire by the cluster's clock, so the value also changes with each of its seconds.
         """
         access = self._access
         return access.version, access.log_time // 1000
@@ -112,13 +113,17 @@ class CallGuard:
         return None if isinstance(identity, Error) else identity
 
     def token(self, identity: Identity | None) -> str:
-        """Return the token with which this node sends requests on behalf of a user."""
+        """Return a short-lived authentication token with which this node sends requests on behalf
+        of the user `identity`. Return an empty string if there is no user or no token can be
+        issued.
+        """
         if identity is None or not self._access.can_issue:
             return ""
         return self._access.issue(identity, INTERNAL_TOKEN_SECONDS)
 
     def denial(self, identity: Identity | None, capability: Capability) -> str | None:
-        """Return an error message if the user `identity` lacks `capability`, otherwise None.
+        """Return an error message if the user `identity` lacks the permission `capability`.
+        Otherwise return None.
 
         Nothing is written to the audit log.
         """

@@ -26,7 +26,8 @@ CONNECTION_INFO = "kvorum.connection"
 
 
 class Connection:
-    """Tracks the caller of a connection and the deadline for its first request.
+    """Tracks an incoming connection: the client's address and credentials, and the deadline for its
+    first request.
 
     ``name`` is the remote socket address, passed in because the peer may disconnect at any time.
     ``drop`` closes the connection until :meth:`reached` is called. The owner must call
@@ -106,7 +107,7 @@ class Connection:
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
-        """Record that a handler accepted a call. Idempotent.
+        """Record that the server has accepted a call of `method` on this connection. Idempotent.
 
         The connection stops counting as unauthenticated, unless `method` is open to all callers.
         """

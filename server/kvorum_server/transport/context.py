@@ -12,7 +12,9 @@ from kvorum_server.transport.status import Status
 
 
 class Transport(Protocol):
-    """The client or server side of a bidirectional stream, which reads and writes frames."""
+    """The client or server side of a bidirectional stream. It reads and writes frames, each of
+    which is one message as bytes.
+    """
 
     def read(self) -> Awaitable[object]:
         """Return the next frame as bytes. Any other value means that the peer has half-closed."""

@@ -82,4 +82,4 @@ class QueuedStream(ABC, Generic[Item]):
 
 
 def _no_driver() -> None:
-    """Do nothing; this is the wake callback until a driver is attached."""
+    """Do nothing. This is a stream's wake-up callback until a task starts writing its output."""

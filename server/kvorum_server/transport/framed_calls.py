@@ -68,7 +68,9 @@ class FramedCall:
 
 
 class FrameServer:
-    """Runs stream handlers, selected by a method name such as ``KV/Session``."""
+    """Serves calls over kvorum's own frame protocol. It selects a handler by a method name such as
+    ``KV/Session``.
+    """
 
     def __init__(
         self,

@@ -152,7 +152,9 @@ class Listener:
         return task
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
-        """Stop the node if a task failed, because an unhandled exception is a bug."""
+        """Forget the finished `task`. If it raised an exception, stop the node, because that
+        indicates a programming error.
+        """
         self._tasks.discard(task)
         self._opening.discard(task)
         error = None if task.cancelled() else task.exception()

@@ -46,10 +46,12 @@ class Opening:
 
 
 class Routes(Protocol):
-    """Takes over a connection after its protocol has been detected."""
+    """The interface that passes a new connection to the server for its protocol, once that protocol
+    has been detected.
+    """
 
     def has(self, method: str) -> bool:
-        """Return whether `method` has a stream handler."""
+        """Return whether a handler is registered for `method` in kvorum's own frame protocol."""
         ...
 
     def serve_frames(

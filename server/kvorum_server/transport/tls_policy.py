@@ -33,7 +33,9 @@ class PlainHosts:
 
 @dataclass(frozen=True, slots=True)
 class TlsPolicy:
-    """The requirements that the TLS options place on every caller."""
+    """The node's TLS requirements for callers, such as whether plaintext is allowed and whether a
+    client certificate is required.
+    """
 
     is_enabled: bool = False
     allows_plaintext: bool = True
@@ -75,7 +77,7 @@ class TlsPolicy:
 
     def served(self, caller: RemoteCaller) -> None:
         """Note that a call of `caller` was accepted. If the call was plaintext although this node
-        has TLS configured, report the caller's host.
+        has TLS configured, log the caller's host for the operator.
         """
         if self.is_enabled and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.add(caller.host)

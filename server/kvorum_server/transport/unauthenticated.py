@@ -32,7 +32,7 @@ class UnauthenticatedConnection:
 
 class UnauthenticatedConnections:
     """Limits the number, memory and file descriptors of incoming connections. When a limit is
-    exceeded, a method returns the unauthenticated connections to evict.
+    exceeded, a method returns the unauthenticated connections to close.
 
     An evicted connection is no longer tracked, and the caller must close it.
     """
@@ -59,7 +59,8 @@ class UnauthenticatedConnections:
 
     def enter(self, connection: UnauthenticatedConnection) -> list[UnauthenticatedConnection]:
         """Start tracking the new `connection`. Return the connections that must be closed to stay
-        within the limits. The new connection may be one of them.
+        within the limits on connections, memory and file descriptors. The new connection may be one
+        of them.
         """
         self._networks.setdefault(connection.network, {})[connection] = None
         self.count += 1
@@ -70,7 +71,7 @@ class UnauthenticatedConnections:
         self, connection: UnauthenticatedConnection, size: int
     ) -> list[UnauthenticatedConnection]:
         """Record that `connection` has `size` bytes of received data in memory. Return the
-        connections that must be closed to stay within the limits.
+        connections that must be closed to stay within the limits for unauthenticated connections.
         """
         if self._is_unauthenticated(connection):
             self.buffered_bytes += size - connection.buffered_bytes
@@ -84,7 +85,9 @@ class UnauthenticatedConnections:
         return self._settled_files + connection.files <= self._client_files_max
 
     def settle(self, connection: UnauthenticatedConnection) -> None:
-        """Mark a connection as authenticated, which protects it from eviction. Idempotent."""
+        """Mark a connection as authenticated, so that it is not closed to make space for new ones.
+        Idempotent.
+        """
         group = self._networks.get(connection.network, {})
         if connection in group:
             self._settled_files += connection.files

@@ -25,10 +25,12 @@ SMALL_REPLY_BYTES: Final = 16 << 10
 
 
 class PendingRequest(Protocol):
-    """A call whose request counts against the ``RequestBudget``, and which can be evicted."""
+    """A gRPC call whose request counts against the node's memory limit for requests. The call can
+    be aborted to free that memory.
+    """
 
     def evict(self) -> None:
-        """End the call as overloaded and release its memory."""
+        """End the call with a "node is overloaded" error, and release its memory."""
         ...
 
 
@@ -43,8 +45,8 @@ class RequestBudget:
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
     def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
-        """Add `added_bytes` to the memory used by `request`, and abort calls as overloaded while
-        the total exceeds the budget.
+        """Add `added_bytes` to the memory used by `request`. While all requests together exceed the
+        memory limit, abort calls with a "node is overloaded" error.
 
         Slow requests are evicted first, so stalled clients cannot lock others out. If there are
         none, `request` itself is evicted, so that the others can complete.
@@ -56,12 +58,14 @@ class RequestBudget:
             (oldest if now - started_at >= SLOW_REQUEST_SECONDS else request).evict()
 
     def release(self, request: PendingRequest, held_bytes: int) -> None:
-        """Release all the memory of a call."""
+        """Stop counting the call `request` and its `held_bytes` bytes against the memory limit."""
         self.used_bytes -= held_bytes
         del self._started_at[request]
 
     def inflate(self, data: bytes, encoding: bytes) -> bytes:
-        """Return a decompressed message. Raise BadRequest if it is invalid or too expensive."""
+        """Decompress the gRPC message `data`. Raise BadRequest if it is invalid or exceeds the
+        limits on decompressed bytes.
+        """
         allowed = max(
             self._inflatable_bytes, FREE_INFLATION_FACTOR * len(data), FREE_INFLATED_BYTES
         )
@@ -110,7 +114,9 @@ class ReplyBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether unsent replies exceed twice the limit, so that a connection must be closed."""
+        """Whether the node's unsent replies use more than twice their memory limit. If so, a
+        connection must be closed.
+        """
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:

@@ -44,7 +44,7 @@ class CallHandler(Protocol):
         ...
 
     def half_closed(self) -> None:
-        """Handle the end of a STREAMING request."""
+        """Handle the end of a streaming request: the client will send no more messages."""
         ...
 
     def writable(self) -> None:
@@ -207,8 +207,8 @@ class Call:
     # --- Memory ---
 
     def account(self) -> None:
-        """Recompute how much memory this call's request uses, and charge it to the node's budget
-        for requests. If the budget is exceeded, this call may be aborted as overloaded.
+        """Recompute how much memory this call's request uses, and update the node's total for all
+        requests. If the total exceeds its limit, this call may be aborted with an overload error.
 
         Once a service has received a request, the service's own limits apply instead.
         """

@@ -53,7 +53,9 @@ SHUTDOWN_PING: Final = b"shutdown"
 
 
 class Http2Connection:
-    """One connection. ``wake`` is called when :meth:`data_to_send` has something to return."""
+    """The server side of one HTTP/2 connection, without socket I/O. ``wake`` is called when
+    :meth:`data_to_send` has something to return.
+    """
 
     def __init__(
         self,
@@ -204,13 +206,17 @@ class Http2Connection:
                 handler.writable()
 
     def transport_drained(self) -> None:
-        """Reset the idle and stall counters, because the client has drained the write buffer."""
+        """Reset the timeouts for silent and non-reading clients, because the client has drained the
+        socket's write buffer.
+        """
         self._silent_ticks = self._stuck_checks = 0
 
     # --- Time ---
 
     def tick(self, now: float) -> None:
-        """Enforce the timeouts. The driver calls this every TICK_SECONDS, and then flushes."""
+        """Enforce the connection's timeouts. The server calls this every TICK_SECONDS, and then
+        writes any pending output.
+        """
         if self.is_closed:
             return
         self._context.now = now

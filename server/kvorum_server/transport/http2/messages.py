@@ -41,7 +41,9 @@ class BadRequest(Exception):
 
 
 def overloaded(resource: str) -> BadRequest:
-    """Return the error for a request that is rejected because a node-wide budget is used up."""
+    """Return the error for a request that is rejected because the node has reached its limit for
+    `resource`.
+    """
     message = f"the node is overloaded with {resource}; try again shortly"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "BUSY")
 

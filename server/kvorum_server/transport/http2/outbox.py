@@ -59,7 +59,9 @@ class Outbox:
             self._budget.backlogged_connections += 1 if self._is_backlogged else -1
 
     def admits(self, size: int) -> bool:
-        """Return whether the connection may queue a message of `size` bytes."""
+        """Return whether the memory limits for unsent replies allow this connection to queue a
+        message of `size` bytes.
+        """
         return self._budget.is_within_share(self.unsent_bytes - self._stalled_bytes) and (
             size <= SMALL_REPLY_BYTES
             or self._budget.admits_large_reply(self.unsent_bytes, self.is_penalized)
@@ -149,7 +151,7 @@ class Outbox:
 
     def is_sent(self, stream_id: int) -> bool:
         """Return whether the whole response of the finished call on `stream_id` has been sent. The
-        result is valid only after all pending output was taken from the HTTP/2 engine.
+        result is valid only after all pending output was taken from the HTTP/2 library.
         """
         # Even after the last byte of the body, the engine needs an open window to send trailers.
         is_open = self._engine.remote_window_size > 0 and not self._is_window_closed(stream_id)

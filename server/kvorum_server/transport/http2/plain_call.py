@@ -117,7 +117,7 @@ class PlainCall(asyncio.Transport):
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Queue the complete request."""
+        """Queue the HTTP request for the HTTP/1.1 server. `message` is its complete body."""
         length = b"\r\ncontent-length: %d" % len(message)
         self._queue.add(self, self._request_head + length + END_OF_HEAD + message)
         self._call.pin(len(message))

@@ -28,7 +28,9 @@ UNLIMITED_CALL_BYTES: Final = 16 << 10
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method. ``bind`` takes a caller and returns a factory for its call handlers."""
+    """A gRPC method. ``bind`` takes a client's address and credentials, and returns a factory that
+    creates a handler for each call of that client.
+    """
 
     bind: Callable[[RemoteCaller], OpenCall]
     kind: int = UNARY

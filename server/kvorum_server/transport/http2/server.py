@@ -118,7 +118,9 @@ class Http2Server:
 
 
 class Http2Protocol(asyncio.Protocol):
-    """One HTTP/2 connection. Everything that a loop iteration sends leaves in one write."""
+    """The asyncio protocol of one HTTP/2 connection. All output from one event loop iteration is
+    sent in a single write.
+    """
 
     def __init__(self, server: Http2Server, connection: Connection) -> None:
         self._loop = asyncio.get_running_loop()
