@@ -65,7 +65,7 @@ def as_text(value: str, name: str) -> str:
 
 
 class RecipeKey(bytes):
-    """A key or prefix in the reserved key space in which locks, queues and other recipes store
+    """A key or prefix in the reserved key space in which locks, queues and similar objects store
     their state. Key validation (`as_key`) rejects reserved keys unless they have this type.
 
     >>> isinstance(RecipeKey(b"\\x00lock\\x00") + b"1", RecipeKey)
@@ -79,7 +79,8 @@ class RecipeKey(bytes):
 
 
 def as_key(value: Bytes, name: str = "key") -> bytes:
-    """Convert a key or range bound to bytes; raise `InvalidRequest` if it is reserved.
+    """Convert a key or range bound to bytes. Raise `InvalidRequest` if it is in the key space that
+    is reserved for internal use.
 
     >>> as_key("a"), as_key(RecipeKey(b"\\x00lock"))
     (b'a', b'\\x00lock')

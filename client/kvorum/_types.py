@@ -168,7 +168,7 @@ class TxnResult:
 
 @dataclass(frozen=True, slots=True)
 class Participant:
-    """A lock holder, an election leader or a party member.
+    """A client that holds a lock, leads an election or is a member of a `Party`.
 
     Returned by locks, elections and parties; users do not construct it.
 
@@ -288,7 +288,8 @@ class GroupMembers:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The members, the nodes expected to join, and the progress of membership changes.
+    """The cluster's members, the nodes that were added but have not joined yet, and the progress of
+    membership changes.
 
     Returned by `AsyncClient.membership`; users do not construct it.
     """
@@ -301,7 +302,9 @@ class Membership:
 
     @property
     def supported_level(self) -> int:
-        """The highest feature level that every member supports."""
+        """The highest feature level that every member supports. A feature level is a cluster-wide
+        version number that enables newer features.
+        """
         return min((member.supported_level for member in self.members), default=self.level)
 
     @property
@@ -461,7 +464,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaStatus:
-    """A replica in the configuration of a group.
+    """One voter or learner in the configuration of a Raft group.
 
     Part of `GroupStatus`; users do not construct it.
 
@@ -481,7 +484,7 @@ class ReplicaStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """The state of one replica of one group, as reported by its node.
+    """The state of one replica of one Raft group, as reported by its node.
 
     Part of `NodeStatus`; users do not construct it.
     """
@@ -548,7 +551,8 @@ class StateComparison:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """A member or an expected node, as seen by the reporting node.
+    """The status of another node, as seen by the node that reports it. The other node is a cluster
+    member, or was added but has not joined yet.
 
     Part of `NodeStatus`; users do not construct it.
     """
@@ -598,7 +602,7 @@ class Activity:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """A node's report on itself, its groups and its peers.
+    """A node's report on itself, its Raft groups and the other nodes.
 
     Returned by `AsyncClient.status`; users do not construct it.
     """
@@ -690,7 +694,7 @@ Severity: TypeAlias = Literal["critical", "warning", "note"]
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A finding that needs an operator's attention.
+    """A problem found in the cluster's status that needs an operator's attention.
 
     Returned by `problems_of` and `risks_of`; users do not construct it.
 

@@ -11,7 +11,7 @@ NAME_BYTES_MAX = 100
 
 
 def claim_of(user: str) -> str:
-    """Return the string that a client sends instead of a token to state that it is `user`.
+    """Return the string that a client sends instead of a login token to state that it is `user`.
 
     The string is not proof of identity.
     """
@@ -19,7 +19,8 @@ def claim_of(user: str) -> str:
 
 
 def claimed_user(token: str) -> str | None:
-    """Return the user named by a placeholder token from `claim_of`, or None for other tokens.
+    """Return the user name in a string that a client sent instead of a login token (see
+    `claim_of`). Return None for any other token.
 
     >>> claimed_user(claim_of("Zoë B")), claimed_user("AQAA"), claimed_user("user.x")
     ('Zoë B', None, None)

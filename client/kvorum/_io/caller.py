@@ -86,7 +86,9 @@ class Caller:
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: float | None) -> RoutingTable:
-        """Return the partition table, first connecting to a node if it is not known yet."""
+        """Return the table that maps keys to partitions, first connecting to a node if it is not
+        known yet.
+        """
         table = self.dispatcher.table
         if table is None:
             contact: Decoder[None] = Decoder(purpose, lambda result: None)
@@ -98,7 +100,8 @@ class Caller:
     async def revisions(
         self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
     ) -> dict[int, int]:
-        """Return each group's current revision, which covers all acknowledged writes to the range.
+        """Return the current revision of each Raft group that stores part of the range. It covers
+        all acknowledged writes to the range.
 
         The query reads the range itself, so it waits for the locks of a committed transaction whose
         outcome has not reached the group yet.
@@ -113,7 +116,8 @@ class Caller:
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: float | None) -> int:
-        """Estimate the group's log time, the replicated clock that log entries carry, in ms.
+        """Estimate the current time in milliseconds on the clock of the Raft group `group`. That
+        clock is the timestamp that the leader writes into log entries.
 
         Query the leader if it has not reported the time recently.
         """
@@ -136,13 +140,15 @@ class Caller:
     def start_idempotent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queue a command that is safe to apply twice, and so can be retried without a session."""
+        """Queue a command that is safe to apply twice, so its retries need no deduplication."""
         return self._start(route, batch, decoder, timeout, idempotent=True)
 
     def start_urgent(
         self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> Pending[T]:
-        """Queue an idempotent command, such as a lease renewal, ahead of all others."""
+        """Queue an idempotent command, such as a lease renewal, to be sent before all other
+        requests.
+        """
         return self._start(route, batch, decoder, timeout, idempotent=True, urgent=True)
 
     def _start(
@@ -181,8 +187,8 @@ class Caller:
         return call, future
 
     def submit(self, call: Request) -> None:
-        """Queue `call` to be sent by the end of this event loop iteration. Its result is delivered
-        to `call.promise`, which the caller has already created.
+        """Queue the request `call` to be sent by the end of this event loop iteration. Its result
+        is delivered to the future `call.promise`, which the caller has already created.
         """
         self.connections.pump().flush_soon()
         self.dispatcher.submit(call)
@@ -223,7 +229,7 @@ class Caller:
         ignore_error(future)
 
     async def finish(self, pending: Pending[T]) -> T:
-        """Wait for the result of one call. If the wait is cancelled, stop retrying the call."""
+        """Wait for the result of one request. If the wait is cancelled, stop retrying it."""
         call, future = pending
         try:
             return await future
@@ -232,7 +238,7 @@ class Caller:
             raise
 
     async def outcomes(self, calls: Sequence[Pending[T]]) -> list[T | BaseException]:
-        """Wait for all calls and return the result or the error of each."""
+        """Wait for all requests in `calls`, and return the result or the error of each."""
         try:
             if calls:
                 await asyncio.wait([future for _, future in calls])
@@ -245,7 +251,7 @@ class Caller:
     async def finish_all(
         self, calls: Sequence[Pending[T]], *, has_written: bool = False
     ) -> list[T]:
-        """Wait for all calls and return their results, or raise the first error.
+        """Wait for all requests in `calls` and return their results, or raise the first error.
 
         An outage is reported as UnknownOutcome if another command succeeded, or if an earlier step
         of the same method did (`has_written`).
@@ -296,7 +302,7 @@ class Caller:
     async def command_on(
         self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
     ) -> T:
-        """Send a command to the group of `key` and return its result."""
+        """Send a command to the Raft group that stores `key`, and return its result."""
         table = self.dispatcher.table
         if table is None:
             table = await self.table(decoder.arm, timeout)

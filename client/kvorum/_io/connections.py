@@ -53,7 +53,9 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the `Pump` that sends requests, created on first use. Raises `ClientClosed`."""
+        """Return the object that performs the network I/O for requests, created on first use.
+        Raises `ClientClosed`.
+        """
         self._leave_closed_loop()
         pump = self._pump
         if pump is None:
@@ -66,7 +68,9 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the `Pump` that serves watches, created on first use. Raises `ClientClosed`."""
+        """Return the object that performs the network I/O for watches, created on first use. Raises
+        `ClientClosed`.
+        """
         self._leave_closed_loop()
         pump = self._watch_pump
         if pump is None:
@@ -107,7 +111,9 @@ class Connections:
         self.on_new_loop()
 
     def _start_lookups(self) -> Lookups | None:
-        """Create the DNS lookup runner, or return None if no endpoint is a DNS name."""
+        """Return the object that runs this client's DNS lookups, created on first use. Return None
+        if no endpoint is a DNS name.
+        """
         directory = self._dispatcher.directory
         if self._lookups is None and directory.names:
             self._lookups = Lookups(directory, self._environment.look_up, self._flush_soon)
@@ -131,7 +137,8 @@ class Connections:
         return addresses
 
     async def close(self) -> None:
-        """End all calls and watches, then close the sessions and streams. Idempotent.
+        """End all requests and watches, then close the client's sessions in the cluster and its
+        streams. Idempotent.
 
         Cancelling this leaves only sessions open, and those expire.
         """
@@ -160,8 +167,8 @@ class Connections:
                 await asyncio.wait(ending)
 
     async def _close_sessions(self, pump: Pump[ServerFrame]) -> None:
-        """Ask the cluster to close this client's sessions, and ignore failures. A session that
-        stays open expires later.
+        """Ask the cluster to close the sessions that deduplicate this client's retries, and ignore
+        failures. A session that stays open expires later.
         """
         closings = []
         deadline = pump.loop.time() + CLOSING_SECONDS

@@ -48,8 +48,9 @@ class Environment:
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
     ) -> "Environment":
-        """Return an `Environment` like this one whose connections use the protocol `transport`, the
-        TLS settings `tls` (None for plaintext) and the credentials `login` (None for no login).
+        """Return a copy of this `Environment` with other connection settings. `transport` is the
+        protocol, `tls` the TLS settings (None for plaintext), and `login` the credentials (None for
+        no login).
         """
         if transport == "frames" and tls is None and login is None:
             return self

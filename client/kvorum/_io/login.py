@@ -67,7 +67,8 @@ class Login:
         """The logins in flight by address. The first one that gets a token cancels the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
-        """Return the token for a connection to `address`, logging in if needed. Raise StreamBroken.
+        """Return the login token for a connection to `address`, logging in if needed. Raise
+        StreamBroken.
 
         Without a password, the result only names the user (see `kvorum_proto.user_claim`).
         """
@@ -118,7 +119,7 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Log in at `address`, store the token and return None.
+        """Log in at the node at `address`, store the login token and return None.
 
         If the node issues no token, return the value to send instead: a user name claim, or "".
         """
@@ -158,7 +159,8 @@ class Login:
                     raise
 
     def discard_token(self, token: str) -> bool:
-        """Discard a token that a node rejected; return whether the client can log in for a new one.
+        """Discard a login token that a node rejected. Return whether the client can log in for a
+        new one.
 
         The login decides whether the rejection is final: nodes learn of a new password or signing
         key at different times, so one of them may reject a token that another has just issued.
@@ -259,7 +261,9 @@ def login_of(
 
 
 def _user_or_token_in(environment: Mapping[str, str]) -> tuple[str | None, str | None]:
-    """Return the user and the token in `environment`, of which at most one is set."""
+    """Return the user name and the login token from the environment variables in `environment`. At
+    most one of them is set.
+    """
     user, token = environment.get(USER_VARIABLE), environment.get(TOKEN_VARIABLE)
     if user and token:
         raise InvalidRequest(f"both {USER_VARIABLE} and {TOKEN_VARIABLE} are set; unset one")

@@ -61,7 +61,7 @@ class LoopCall(Generic[T]):
         self._is_abandoned = False
 
     def begin(self) -> None:
-        """Start the coroutine. Idempotent."""
+        """Start the coroutine of this blocking client call in the event loop. Idempotent."""
         if self._task is None and not self._is_abandoned:
             self._context.run(_present.set, self)
             self._task = self._start(self._work, self._end)
@@ -77,7 +77,8 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Cancel the coroutine, or undo its effect if it has finished. Idempotent.
+        """Cancel the coroutine of this blocking client call, or undo its effect if it has finished.
+        Idempotent.
 
         This is called when the calling thread no longer waits for the result.
         """
@@ -152,7 +153,9 @@ def is_for_thread() -> bool:
 
 
 def current_owner() -> threading.Thread | asyncio.Task[Any]:
-    """Return the thread or task that called the current method and owns what it acquires."""
+    """Return the thread or task that called the current SDK method. It owns any lock that the
+    method acquires.
+    """
     call = _present.get(None)
     if call is not None:
         return call.thread
@@ -292,7 +295,9 @@ class LoopThread:
         return LoopCall(self, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
-        """Start `call` if necessary, and wait until it finishes or the loop stops."""
+        """Start the coroutine of `call` if necessary, and block until it finishes or the event loop
+        stops.
+        """
         self._check()
         self._wait(call)
 

@@ -18,7 +18,9 @@ T = TypeVar("T")
 
 
 class NamespacedCaller(Caller):
-    """A `Caller` that adds the namespace to outgoing keys and strips it from incoming ones."""
+    """A request sender (`Caller`) that adds the client's namespace prefix to outgoing keys and
+    strips it from incoming ones.
+    """
 
     def __init__(self, namespace: Bytes, *arguments: Any, **options: Any) -> None:
         self._namespace = Namespace(namespace)

@@ -138,8 +138,8 @@ class FrameQueue:
         return frame
 
     def clear_congestion(self) -> bool:
-        """Clear the connection's `congested` flag if at most OUTBOX_BYTES_MAX bytes wait to be
-        sent. Return whether the flag changed.
+        """End the backpressure on this connection if at most OUTBOX_BYTES_MAX bytes wait to be
+        sent. Return whether its `congested` flag changed.
         """
         if self._link.congested and self._size <= OUTBOX_BYTES_MAX:
             self._link.congested = False
@@ -182,14 +182,16 @@ class Pump(Generic[Frame]):
     # --- Client interface ---
 
     def flush_soon(self) -> None:
-        """Schedule a flush at the end of this loop iteration. Raises `WrongLoop`."""
+        """Schedule the sending of pending frames for the end of this event loop iteration. Raises
+        `WrongLoop`.
+        """
         self.check_loop()
         if not self._flush_due:
             self._flush_due, self._flush_due_at = True, self.loop.time()
             self.loop.call_soon(self._flush)
 
     def give_head_start(self) -> None:
-        """Send the queued calls now instead of at the end of this event loop iteration.
+        """Send the queued requests now instead of at the end of this event loop iteration.
 
         This works only once per iteration, so that the remaining calls still share large frames.
         """
@@ -265,7 +267,9 @@ class Pump(Generic[Frame]):
         self._flush()
 
     def _check_for_stall(self, due_at: float) -> None:
-        """Report an event loop stall to the state machine if a callback ran long after `due_at`."""
+        """Report an event loop stall to the protocol state machine if a callback ran long after its
+        scheduled time `due_at`.
+        """
         now, since = self.loop.time(), max(due_at, self._ran_at)
         self._ran_at = now
         if now - since > STALL_SECONDS:
@@ -274,9 +278,9 @@ class Pump(Generic[Frame]):
     # --- One link ---
 
     async def _serve(self, link: Link) -> None:
-        """Connect to the node of `link`, exchange handshakes, and pass each received frame to the
-        protocol state machine. When the stream ends for any reason, report that to the state
-        machine.
+        """Connect to a node, exchange handshakes, and pass each received frame to the protocol
+        state machine. Report the end of the stream to it too, whatever the cause. `link` holds the
+        node's address and connection state.
         """
         reason = "the client closed the stream"
         is_unauthenticated = False
@@ -323,7 +327,7 @@ class Pump(Generic[Frame]):
                 await stream.close()
 
     def _receive(self, link: Link, data: bytes) -> None:
-        """Parse a received frame and pass it to the state machine."""
+        """Parse a frame from a node, and pass it to the client's protocol state machine."""
         self._core.received(link, self._frame.FromString(data), self.loop.time())
         self.flush_soon()
 

@@ -54,7 +54,7 @@ class LossGuard:
         self._has_cancelled = False
 
     def reset(self, reason: Callable[[], str | None]) -> None:
-        """Clear the loss state for a newly acquired lock or lease.
+        """Forget any earlier loss, because the lock or lease has just been acquired again.
 
         `reason` is a function that returns why the lock or lease is lost, or None while it is held.
         """

@@ -122,7 +122,8 @@ class Lease:
         return list(parts.values())
 
     async def _grant_in(self, group: int) -> int:
-        """Grant the lease in `group` if necessary, and return its id.
+        """Grant this lease in the Raft group `group` if it does not exist there yet. Return the
+        lease id.
 
         Raises `LeaseLost` if the lease is lost, and `InvalidRequest` outside its `async with`.
         """

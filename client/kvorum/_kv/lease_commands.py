@@ -216,7 +216,7 @@ def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
 
 
 class _Broadcast:
-    """Sends lease commands to several groups, with one deadline for all of them."""
+    """Sends lease commands to several Raft groups, with one deadline for all of them."""
 
     def __init__(self, caller: Caller, timeout: float | None) -> None:
         self._caller = caller
@@ -229,7 +229,9 @@ class _Broadcast:
     async def send(
         self, command: Submission, decoder: Decoder[T]
     ) -> tuple[dict[int, T], list[BaseException]]:
-        """Send `command` to all groups; return the results by group, and the errors."""
+        """Send `command` to the Raft group of every partition. Return the results by group, and the
+        errors.
+        """
         table = await self._caller.table(decoder.arm, self._timeout)
         return await self._send(table.groups, command, decoder, self._timeout)
 

@@ -49,7 +49,9 @@ class KeptAliveLease:
         self.renewed(since)
 
     def renewed(self, since: float) -> None:
-        """Record a successful grant or renewal that was sent at `since`."""
+        """Extend the lease's local expiry time after a successful grant or renewal. `since` is the
+        time at which that request was sent.
+        """
         if since + self.ttl > self.expires_at:
             self.expires_at = since + self.ttl
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL

@@ -125,7 +125,7 @@ class Watch:
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
         """Start this watch unless it is already running. Return the buffer that receives its
-        events, and the `Pump` that performs its network I/O.
+        events, and the object that performs its network I/O.
         """
         if self._reader is None:
             if self._beginning is None or self._beginning.cancelled():
@@ -152,7 +152,7 @@ class Watch:
         return self._reader, self._pump
 
     async def _revisions(self, timeout: float | None) -> dict[int, int]:
-        """Return each group's current revision, read linearizably."""
+        """Return the current revision of each watched Raft group, read linearizably."""
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
 
@@ -357,7 +357,7 @@ class Watch:
 
     @property
     def places(self) -> dict[int, int]:
-        """A mapping from each group to the revision at which a new watch can resume this one.
+        """A mapping from each Raft group to the revision at which a new watch can resume this one.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
         watch misses nothing, including the event that was just delivered. It may repeat the events

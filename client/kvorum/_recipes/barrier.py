@@ -163,8 +163,8 @@ class DoubleBarrier:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when this client's lease on the barrier is lost. The other clients
-        may then leave the barrier without waiting for this one.
+        """An event that is set when the lease that registers this client at the barrier is lost.
+        The other clients may then leave the barrier without waiting for this one.
         """
         return self._guard.lost
 

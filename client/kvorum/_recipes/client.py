@@ -60,5 +60,7 @@ class RecipeClient(KeyValue):
         """
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:
-        """Return the key prefix of the lock or other recipe `name` in the client's namespace."""
+        """Return the key prefix of the lock, queue or similar object `name` in the client's
+        namespace.
+        """
         return recipe_prefix(kind, name, self.caller.name_prefix)

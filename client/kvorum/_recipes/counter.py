@@ -91,7 +91,7 @@ class Counter:
 
     @cached_property
     def _lock(self) -> Lock:
-        """The lock that a pessimistic counter holds while it adds.
+        """The distributed lock that a counter in the "pessimistic" mode holds while it adds.
 
         All tasks that use this counter share it, so that only one of them is in the cluster's wait
         queue.

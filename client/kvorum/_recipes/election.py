@@ -92,7 +92,8 @@ class Election:
         return f"<Election {self._name!r}>"
 
     def campaign(self, value: Bytes = "") -> Leadership:
-        """Create a candidacy. Entering it with `async with` waits until it is the leader.
+        """Create a candidate for this election. Entering it with `async with` waits until it is the
+        leader.
 
         Args:
             value: Identifies the candidate to observers, for example by its address.

@@ -70,7 +70,8 @@ class FencedResource:
 
     @contextmanager
     def access(self, token: int) -> Iterator[None]:
-        """Get exclusive access for a `with` block. In a coroutine, the block must not await.
+        """Get exclusive access to the protected resource for a `with` block. In a coroutine, the
+        block must not await.
 
         Args:
             token: The caller's fencing token.
@@ -93,7 +94,8 @@ class FencedResource:
 
     @asynccontextmanager
     async def access_async(self, token: int) -> AsyncIterator[None]:
-        """Get exclusive access for an `async with` block, which may await.
+        """Get exclusive access to the protected resource for an `async with` block, which may
+        await.
 
         Args:
             token: The caller's fencing token.

@@ -276,8 +276,8 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the `Hold` that records how the calling task acquired this lock. If that task has
-        none, return the most recent `Hold`.
+        """Return the record of the calling task's acquisition of this lock. If that task has none,
+        return the record of the most recent acquisition.
         """
         self._taken()
         owner = current_owner()

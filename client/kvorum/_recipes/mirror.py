@@ -105,7 +105,8 @@ async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror
 async def until_deleted(
     client: RecipeClient, first: bytes, last: bytes, revision: int, *, count: int = 1
 ) -> bool:
-    """Wait until `count` keys in `[first, last]` are deleted after `revision`.
+    """Wait until `count` keys in the inclusive range from `first` to `last` are deleted after
+    `revision`.
 
     Return False if the history was compacted; the caller must then read the range again.
     """

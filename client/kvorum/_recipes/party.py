@@ -32,7 +32,8 @@ RETRY_SHARE = 0.1
 
 
 class Presence:
-    """A membership in a party, for the duration of an `async with` block.
+    """A client's membership in a `Party`, which is a group of live clients. It lasts for the
+    duration of an `async with` block.
 
     Created by `Party.join`; do not construct it directly. If its lease expires, it rejoins
     automatically.
@@ -54,7 +55,8 @@ class Presence:
 
     @property
     def token(self) -> int:
-        """The number that identifies this member in `Party.members`. It changes on rejoining.
+        """The number that identifies this member in `Party.members`. It changes when the client
+        rejoins after its lease has expired.
 
         Raises:
             InvalidRequest: The presence is used outside its `async with` block.
@@ -96,8 +98,8 @@ class Presence:
         )
 
     async def _rejoin(self) -> None:
-        """Register this client as a party member again whenever its lease is lost. Retry
-        indefinitely.
+        """Register this client in its `Party` (a group of live clients) again whenever its lease is
+        lost. Retry indefinitely.
         """
         while True:
             await asyncio.wait([self._taken().ended])
@@ -134,8 +136,8 @@ class Party:
         return f"<Party {self._name!r}>"
 
     def join(self, value: Bytes = "") -> Presence:
-        """Return an async context manager that makes this client a member of the party while its
-        block runs.
+        """Return an async context manager that makes this client a member of this group of clients
+        while its block runs.
 
         Args:
             value: The value that other clients see, such as an address.
@@ -152,7 +154,7 @@ class Party:
         return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
 
     async def members(self, *, timeout: float | None = None) -> tuple[Participant, ...]:
-        """List the current members.
+        """List the clients that are currently members of this `Party`.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -167,7 +169,8 @@ class Party:
         return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
-        """Iterate over the party's member list: the current one, then one after each change.
+        """Iterate over the member list of this group of clients: the current list, then a new one
+        after each change.
 
         Yields:
             The current members, then the members after each join or leave.

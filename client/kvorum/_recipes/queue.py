@@ -70,7 +70,7 @@ class Taken(NamedTuple):
 
 
 class Keys:
-    """The key layout of a queue, below its prefix.
+    """The names of the keys in which a job queue stores its state, under the queue's prefix.
 
     line/consumer/<token>    leased    a waiting consumer
     line/held/<job>          leased    a consumer is working on the job
@@ -164,7 +164,9 @@ class Job:
 
     @property
     def deliveries(self) -> int:
-        """The number of deliveries, including this one; 1 unless an earlier consumer failed."""
+        """The number of times that this job was delivered, including this time; 1 unless an earlier
+        consumer failed.
+        """
         return self._present().deliveries
 
     @property
@@ -174,7 +176,9 @@ class Job:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when another consumer may have the job."""
+        """An event that is set when this consumer loses its claim on the job, which another
+        consumer may then receive.
+        """
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
@@ -317,7 +321,7 @@ class Queue:
         return Job(self, repr(self._name), timeout=timeout, cancel_on_loss=self._cancel_on_loss)
 
     async def size(self, *, timeout: float | None = None) -> int:
-        """Count the unfinished jobs.
+        """Count the jobs in the queue that are not finished yet.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.

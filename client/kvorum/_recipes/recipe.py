@@ -15,7 +15,7 @@ NAME_BYTES_MAX = 1024
 
 
 def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
-    """Return the key prefix of a lock, queue or other recipe. `namespace` is prepended to `name`.
+    """Return the key prefix of a lock, queue or similar object. `namespace` is prepended to `name`.
 
     >>> recipe_prefix("lock", "nightly"), recipe_prefix("lock", "{user/7}/edit")
     (b'\\x00lock\\x00{nightly}\\x00', b'\\x00lock\\x00{user/7}/edit\\x00')

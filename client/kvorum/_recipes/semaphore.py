@@ -45,7 +45,7 @@ class Semaphore:
         return f"<Semaphore {self._name!r} permits={self._permits}>"
 
     def permit(self) -> Lock:
-        """Create a request for one permit.
+        """Create a lock that holds one of this semaphore's permits while it is acquired.
 
         Returns:
             A `Lock` to acquire with `async with`.

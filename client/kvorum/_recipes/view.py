@@ -138,7 +138,7 @@ class View(Mapping[bytes, Item]):
     # --- Reading ---
 
     def _readable_items(self) -> dict[bytes, Item]:
-        """Return the items, or raise the auth error that stopped the updates."""
+        """Return the view's cached items, or raise the auth error that stopped their updates."""
         error = self._error
         if isinstance(error, PermissionDenied | Unauthenticated) and not self._is_closed:
             raise error.with_traceback(None)  # the traceback would grow with every access

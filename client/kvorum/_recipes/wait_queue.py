@@ -123,7 +123,8 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Return the keys of the entries directly ahead of `contender`, and the read's revision.
+        """Return the keys directly ahead of the entry `contender` in the wait queue, and the
+        revision at which they were read.
 
         This also reads the contender's own key, because a paused client may have lost its lease.
         """

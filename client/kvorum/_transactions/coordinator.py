@@ -112,7 +112,7 @@ class Coordinator:
         self.phase = Phase.PREPARE if self._locked else Phase.DECIDE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the messages to send in the next phase of the commit, by group."""
+        """Return the commands to send in the next phase of the two-phase commit, by Raft group."""
         identity, primary = self._identity, self._identity.primary
         match self.phase:
             case Phase.PREPARE:
@@ -229,7 +229,7 @@ class Coordinator:
 
 
 def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """Convert one group's record of a transaction to a `TransactionInfo`.
+    """Convert one Raft group's record of a transaction to a `TransactionInfo`.
 
     `log_time` is the current time of the group that decides the transaction.
     """
@@ -247,7 +247,9 @@ def described(part: wire.TransactionInfo, group: int, log_time: int) -> Transact
 
 
 def joined(one: TransactionInfo, other: TransactionInfo) -> TransactionInfo:
-    """Merge two groups' records of a transaction, preferring a decided outcome."""
+    """Merge what two Raft groups report about the same transaction. A commit or abort takes
+    precedence over "pending".
+    """
     decided = one if other.outcome == "pending" else other
     return replace(
         decided,

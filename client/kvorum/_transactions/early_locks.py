@@ -48,8 +48,8 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request to lock the keys that a transaction has read in one Raft group. `part` has
-    the transaction's operations in that group. The request does not check the keys' revisions.
+    """Return a request to lock the keys that a transaction has read in one Raft group. The request
+    does not check the keys' revisions. `part` has the transaction's operations in that group.
 
     Locking then succeeds even if the values have changed. The key counts of its ranges are still
     validated.

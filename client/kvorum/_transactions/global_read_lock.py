@@ -32,7 +32,7 @@ PAUSE_SECONDS = 0.002
 async def global_read_lock(
     caller: Caller, groups: Sequence[int], timeout: float
 ) -> AsyncIterator[None]:
-    """Block all writes to `groups` for the duration of the block.
+    """Block all writes to the Raft groups `groups` for the duration of the `async with` block.
 
     Raises `Locked` if other transactions keep holding locks. Raises `TransactionAborted` after the
     block if a group released the lock early; the caller must then discard its reads and retry.

@@ -149,7 +149,9 @@ class Parts:
     # --- Reading ---
 
     def revision_of(self, group: int) -> int:
-        """Return the snapshot revision of `group`, or 0 before the first read."""
+        """Return the revision at which this transaction reads from the Raft group `group`, or 0
+        before the first read.
+        """
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
@@ -218,7 +220,7 @@ class Parts:
     # --- Committing ---
 
     def by_group(self, table: RoutingTable) -> dict[int, TransactionPart]:
-        """Return the reads and writes of each group, ordered by group."""
+        """Return the transaction's reads and writes for each Raft group, ordered by group."""
         parts: dict[int, TransactionPart] = {}
 
         def part_of(group: int) -> TransactionPart:

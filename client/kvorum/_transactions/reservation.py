@@ -42,7 +42,7 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction reads exactly the keys that this reservation holds for
+        """Return whether a transaction reads exactly the keys that this object has reserved for
         reading. Return False if it reads no key.
 
         `parts` has the transaction's reads and writes for each group. The writes are ignored.
@@ -103,7 +103,9 @@ class Reservation:
             self._send(list(self._parts), hold_seconds, activate=True)
 
     def release(self) -> None:
-        """Release the reservation without waiting for the responses."""
+        """Release the keys that were reserved for this transaction, without waiting for the
+        responses.
+        """
         self._send(sorted(self._requested), 0.0)
         self._requested.clear()
 

@@ -48,7 +48,9 @@ class Retries:
 
     @property
     def may_reserve(self) -> bool:
-        """Whether further conflicts will make the transaction reserve its keys for a retry."""
+        """Whether this transaction will reserve its keys if it keeps conflicting. Reserved keys
+        make competing transactions wait, so that a retry can commit.
+        """
         is_supported = self._caller.dispatcher.directory.level >= RESERVATION_LEVEL
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 

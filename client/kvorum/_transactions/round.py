@@ -52,7 +52,9 @@ def send_last_message(caller: Caller, primary: int, last_message: Submission | N
 
 
 async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout: float) -> Answers:
-    """Send `messages` concurrently; return when all groups have responded or one has failed."""
+    """Send each Raft group its command from `messages`, concurrently. Return when all groups have
+    responded or one has failed.
+    """
     responses: dict[int, TransactionOutcome | KvorumError] = {}
     calls: dict[int, Pending[TransactionOutcome]] = {}
     for group, message in messages.items():

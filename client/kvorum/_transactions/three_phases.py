@@ -43,7 +43,7 @@ class ThreePhaseCoordinator:
         self.phase = Phase.PREPARE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the messages to send in the next phase of the commit, by group."""
+        """Return the commands for the next phase of the three-phase commit, by Raft group."""
         identity, participants = self._identity, sorted(self._parts)
         match self.phase:
             case Phase.PREPARE:

@@ -229,7 +229,7 @@ class Transaction:
         return _scan.Paged(pages())
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
-        """Read one page at the snapshot revision of `group`."""
+        """Read one page of a scan, at the revision at which this transaction reads from `group`."""
         while True:
             query.range.revision = self._parts.revision_of(group)
             page = await self._read(group, query, RANGE)
@@ -237,7 +237,9 @@ class Transaction:
                 return page
 
     async def _read(self, group: int, query: Query, decoder: Decoder[T]) -> T:
-        """Query the leader of `group`; raise `Conflict` if the snapshot has been compacted."""
+        """Send a transaction's read to the leader of `group`. Raise `Conflict` if the revision at
+        which the transaction reads has been compacted.
+        """
         query.consistency = Query.OPTIMISTIC
         route = self._caller.dispatcher.route(group)
         try:

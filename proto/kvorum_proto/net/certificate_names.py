@@ -40,7 +40,9 @@ class SanPattern:
     suffix: str
 
     def user_in(self, kind: str, value: str) -> str:
-        """Return the user name in a SAN, or an empty string if the SAN does not match."""
+        """Return the user name in a certificate's subject alternative name (SAN), or an empty
+        string if the SAN does not match this pattern.
+        """
         value = value.lower() if kind == "DNS" else value
         if kind != self.kind or not value.startswith(self.prefix):
             return ""
@@ -52,7 +54,8 @@ class SanPattern:
 
 
 def parse_san_patterns(text: str) -> tuple[SanPattern, ...]:
-    """Parse comma-separated patterns. Raise ValueError for an invalid one.
+    """Parse comma-separated patterns that extract user names from a certificate's subject
+    alternative names. Raise ValueError for an invalid one.
 
     >>> parse_san_patterns("DNS:*.apps.example.org")
     (SanPattern(kind='DNS', prefix='', suffix='.apps.example.org'),)
@@ -73,7 +76,8 @@ def parse_san_patterns(text: str) -> tuple[SanPattern, ...]:
 
 
 def parse_serial(text: str) -> str:
-    """Return a hexadecimal serial number as OpenSSL prints it. Raise ValueError if it is invalid.
+    """Return a certificate's hexadecimal serial number as OpenSSL prints it. Raise ValueError if it
+    is invalid.
 
     >>> parse_serial("0a:1b:2c"), parse_serial("0x00a1b2c")
     ('0A1B2C', '0A1B2C')
@@ -88,7 +92,7 @@ def parse_serial(text: str) -> str:
 
 
 def format_serial(number: int) -> str:
-    """Return a serial number in uppercase hexadecimal, with an even number of digits."""
+    """Format a certificate's serial number as uppercase hex, with an even number of digits."""
     digits = f"{abs(number):X}"
     return ("-" if number < 0 else "") + "0" * (len(digits) % 2) + digits
 

@@ -108,7 +108,7 @@ class Tls:
         self._seen, self._loaded = self._load()
 
     def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
-        """Load the PEM files; return their file metadata and the contexts. Raise TlsError."""
+        """Load the PEM files; return their metadata and the TLS contexts. Raise TlsError."""
         files = self.files
         for _ in range(LOAD_ATTEMPTS):
             seen = _state(files)

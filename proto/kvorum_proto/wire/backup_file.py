@@ -53,7 +53,7 @@ bytes without reading them, and older servers reject the file for its level."""
 
 
 class BlockKind(IntEnum):
-    """The type of a block. The values are stored in files, so never renumber them."""
+    """The type of a block in a backup file. The values are stored, so never renumber them."""
 
     HEADER = 1
     GROUP = 2
@@ -63,7 +63,7 @@ class BlockKind(IntEnum):
 
 
 class BackupError(ValueError):
-    """The file cannot be restored. `offset` is the position at which the error was detected."""
+    """A backup cannot be restored. `offset` is the file position at which the error was found."""
 
     def __init__(self, message: str, offset: int) -> None:
         super().__init__(message)
@@ -71,7 +71,7 @@ class BackupError(ValueError):
 
 
 class NotABackup(BackupError):
-    """The file does not start with the magic bytes."""
+    """The file is not a backup: it does not start with the magic bytes of the backup format."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"{name} is not a kvorum backup; check the file name", 0)
@@ -109,7 +109,9 @@ class BackupItem(NamedTuple):
 
 
 class BackupLease(NamedTuple):
-    """A lease. Its remaining time is not saved, because a restore resets it to the full TTL."""
+    """A lease in a backup. Its remaining time is not saved, because a restore resets it to the full
+    TTL.
+    """
 
     lease: int
     ttl_ms: int
@@ -131,7 +133,9 @@ class LeasesBlock:
     payload: bytes
 
     def leases(self) -> list[BackupLease]:
-        """Return the leases in ID order. Raise CorruptBackup if the payload is malformed."""
+        """Return the leases of this backup block in ID order. Raise CorruptBackup if the block is
+        malformed.
+        """
         layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
         if len(self.payload) != self.count * layout.size:
             raise CorruptBackup(
@@ -142,7 +146,9 @@ class LeasesBlock:
 
 @dataclass(frozen=True, slots=True)
 class ItemsBlock:
-    """A block of items of the preceding GROUP block. `offset` is the payload's file position."""
+    """A block of a backup file that holds key-value items of the Raft group named by the preceding
+    GROUP block. `offset` is the position of `payload` in the file.
+    """
 
     name: str
     offset: int
@@ -150,7 +156,9 @@ class ItemsBlock:
     payload: bytes
 
     def items(self) -> Iterator[BackupItem]:
-        """Yield the items in key order. Raise CorruptBackup if the payload is malformed."""
+        """Yield the key-value items of this backup block in key order. Raise CorruptBackup if the
+        block is malformed.
+        """
         payload, offset = self.payload, 0
         for _ in range(self.count):
             if offset + ITEM_HEAD.size > len(payload):
@@ -180,7 +188,7 @@ class ItemsBlock:
 def encode_item(
     key: bytes, value: bytes, create_revision: int, mod_revision: int, version: int, lease: int
 ) -> bytes:
-    """Encode an item for an ITEMS block.
+    """Encode a key with its value and metadata for an ITEMS block of a backup file.
 
     >>> block = ItemsBlock("a.kvb", 0, 1, encode_item(b"k", b"v", 2, 3, 2, 0))
     >>> list(block.items())
@@ -193,7 +201,7 @@ def encode_item(
 def encode_lease(
     lease: int, ttl_ms: int, is_ending: bool, is_private: bool, owner: int | None = None
 ) -> bytes:
-    """Encode a lease for a LEASES block.
+    """Encode a lease for a LEASES block of a backup file.
 
     >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()
     [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True, owner=None)]
@@ -204,12 +212,12 @@ def encode_lease(
 
 
 def checksum_of(payload: bytes) -> bytes:
-    """Return the digest that protects a payload in transit from a node to the client."""
+    """Return the digest that protects backup data in transit from a node to the client."""
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
 def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
-    """Return the digest of a block, which also covers the digest of the previous block.
+    """Return the digest of a backup file block, which also covers the digest of the previous block.
 
     BLAKE2b needs no dependency in the client, is cheap compared with processing the items, and
     makes accidental collisions negligible, unlike a 32-bit CRC.
@@ -285,7 +293,7 @@ class BackupWriter:
         self._block(BlockKind.ITEMS, count, payload)
 
     def finish(self) -> bytes:
-        """Write the trailer and return the checksum of the whole file."""
+        """Write the backup's last block (the trailer); return the whole file's checksum."""
         self._block(BlockKind.TRAILER, 0, _encoded(BackupTrailer(counts=self._counts)))
         return self._digest
 
@@ -317,16 +325,20 @@ class BackupReader:
 
     @property
     def offset(self) -> int:
-        """The number of bytes verified so far."""
+        """The number of bytes of the backup file that have been verified so far."""
         return self._offset
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
-        """The item and byte counts of each group that has been read so far."""
+        """The numbers of items and bytes of each Raft group that has been read from the backup so
+        far.
+        """
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:
-        """Yield the blocks between the header and the trailer, then verify the trailer."""
+        """Yield the backup file's blocks between its header and its last block (the trailer). Then
+        verify the trailer.
+        """
         while True:
             start = self._offset
             kind, count, payload = self._read_block()
@@ -380,7 +392,9 @@ class BackupReader:
         return self._parsed(BackupHeader, payload, start)
 
     def _read_block(self) -> tuple[int, int, bytes]:
-        """Read and verify the next block, and return its kind, count and payload."""
+        """Read and verify the next block of the backup file. Return its kind, its number of entries
+        and its payload.
+        """
         start = self._offset
         left = self.size_bytes - start
         if left == 0:
@@ -430,7 +444,7 @@ class BackupContents:
 
     @property
     def items(self) -> int:
-        """The total number of items in all groups."""
+        """The total number of key-value items in the backup, over all Raft groups."""
         return sum(count.items for _, count in self.groups)
 
 

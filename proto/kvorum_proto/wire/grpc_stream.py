@@ -50,7 +50,7 @@ Call: TypeAlias = grpc.aio.StreamStreamCall[Any, Any]
 
 
 class GrpcStream:
-    """The dialling side of a stream. One task may read while another writes."""
+    """The client side of a gRPC stream. One task may read while another writes."""
 
     def __init__(self, channel: grpc.aio.Channel, call: Call, names: Names) -> None:
         self.names = names

@@ -69,7 +69,8 @@ clients get the longer one, because they may read slowly or pause.
 
 
 class StreamBroken(Exception):
-    """A stream failed or could not be opened. The message is one clause.
+    """A stream failed or could not be opened. The message is a short phrase for use in a longer
+    error message.
 
     `status` is the name of the gRPC status, if the peer sent one.
     """
@@ -137,7 +138,7 @@ class Stream(asyncio.Protocol):
 
     @property
     def names(self) -> Names:
-        """The names in the peer's certificate; empty without TLS."""
+        """The node name or user name in the peer's certificate; empty without TLS."""
         return names_in(self._transport.get_extra_info("peercert"))
 
     def round_trip_seconds(self) -> float | None:
@@ -205,7 +206,9 @@ class Stream(asyncio.Protocol):
         self._transport.write(HEAD.pack(len(frame)) + frame)
 
     def end(self, status: str = "", reason: str = "") -> None:
-        """Send the end marker, with `status` and `reason` after an error. Idempotent."""
+        """Tell the peer that this side of the stream has ended, with `status` and `reason` after an
+        error. Idempotent.
+        """
         if self._is_over or self.lost.done():
             return
         self._is_over = True
@@ -213,7 +216,9 @@ class Stream(asyncio.Protocol):
         self._transport.write(HEAD.pack(END | len(text)) + text)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """End the stream, wait briefly for the peer to receive everything, and close it."""
+        """End this side of the stream, wait briefly for the peer to receive everything, and close
+        the stream.
+        """
         self.end(status, reason)
         self._is_discarding = True
         if not self._transport.is_closing():
@@ -419,7 +424,9 @@ async def dial(
 
 
 async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
-    """Return the names in the verified certificate at `address`. Raise StreamBroken on failure."""
+    """Return the node name or user name in the verified TLS certificate of the server at `address`.
+    Raise StreamBroken on failure.
+    """
     transport, _ = await _connect(address, asyncio.Protocol, tls, server_name)
     names = names_in(transport.get_extra_info("peercert"))
     transport.abort()

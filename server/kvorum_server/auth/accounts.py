@@ -66,7 +66,7 @@ class AccountTable:
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:
-        """Return the accounts of a backup, for use in a new cluster."""
+        """Return a backup's users, roles and revoked certificates, for use in a new cluster."""
         return cls(
             {user.name: user for user in saved.users},
             {role.name: role for role in saved.roles},
@@ -75,7 +75,9 @@ class AccountTable:
         )
 
     def to_backup(self) -> BackupUsers | None:
-        """Return the accounts in backup format, or None if there are none."""
+        """Return the users, roles and revoked certificates in backup format, or None if there are
+        none.
+        """
         if not (self.users or self.roles or self.revoked_certificates):
             return None
         return BackupUsers(
@@ -87,7 +89,7 @@ class AccountTable:
         )
 
     def forget_tokens(self) -> None:
-        """Invalidate all tokens by deleting the signing key."""
+        """Invalidate all login tokens by deleting their signing key."""
         self.state = _changed(self.state, token_key=b"")
 
     @property
@@ -110,7 +112,7 @@ class AccountTable:
         return [self.roles[name] for name in user.roles]
 
     def name_of(self, number: int) -> str | None:
-        """Return the name of the user with this number, or None if the user does not exist."""
+        """Return the name of the user with this numeric id, or None if the user does not exist."""
         return next((user.name for user in self.users.values() if user.number == number), None)
 
     # --- Commands ---
@@ -281,7 +283,8 @@ class AccountTable:
 
 
 def check_name(kind: str, name: str) -> None:
-    """Raise CatalogRejection unless `name` is safe in a certificate, a header and a log line.
+    """Raise CatalogRejection unless a user or role name is safe in a certificate, an HTTP header
+    and a log line.
 
     >>> check_name("user", "ann@example.org")
     """
@@ -294,7 +297,9 @@ def check_name(kind: str, name: str) -> None:
 
 
 def check_password(password: PasswordHash) -> None:
-    """Raise CatalogRejection if the hash parameters are too weak or too expensive."""
+    """Raise CatalogRejection if the scrypt parameters of a password hash are too weak or too
+    expensive.
+    """
     cost, memory = password.cost, 128 * password.cost * password.block_size
     is_power = cost & (cost - 1) == 0
     if not is_power or not COST_MIN <= cost <= COST_MAX or not 0 < memory <= MEMORY_MAX:
@@ -312,7 +317,7 @@ def check_password(password: PasswordHash) -> None:
 def _merge_grants(
     present: Iterable[Grant], granted: Iterable[Grant], revoked: Iterable[Grant]
 ) -> list[Grant]:
-    """Return the grants of a role after a change, one per range, sorted by key."""
+    """Return the permissions of a role after a change, one per key range, sorted by key."""
     found = {(one.key, one.range_end): (one.read, one.write) for one in present}
     for one in granted:
         if not one.read and not one.write:

@@ -29,7 +29,9 @@ class Attempts:
         """The time at which all failures of an address have expired."""
 
     def wait_seconds(self, address: str, now: float) -> float:
-        """Return the seconds that `address` must wait before its next attempt."""
+        """Return the seconds that the client at `address` must wait before it can try to log in
+        again.
+        """
         over = self._expires_at.get(source_of(address), now) - now
         return max(0.0, over - (FAILURES_MAX - 1) * SECONDS_EACH)
 

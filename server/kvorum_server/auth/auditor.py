@@ -91,8 +91,8 @@ class Auditor:
         submissions: Iterable[Submission],
         results: Iterable[bytes],
     ) -> None:
-        """Create an audit record for each completed command in `submissions` that must be audited.
-        `results` has the encoded Result of each command.
+        """Create an audit record for each completed client command that must be audited.
+        `submissions` has the commands, and `results` has the encoded Result of each.
         """
         if not self.is_on:
             return
@@ -117,8 +117,8 @@ class Auditor:
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
-        """Return whether the command `submission` belongs in the audit log. If its `result` is not
-        given, return whether any result could make it belong there.
+        """Return whether a client command belongs in the audit log. If its `result` is not given,
+        return whether any result could make it belong there.
         """
         if submission.HasField("compact"):
             return True
@@ -258,7 +258,9 @@ def _key_details(
 
 
 def _fields(message: Message, names: Sequence[str] = ()) -> dict[str, object]:
-    """Return the fields of `message` in readable form, without values and passwords."""
+    """Return the fields of a protobuf `message` in readable form, without stored values and
+    passwords.
+    """
     found: dict[str, object] = {}
     for description, value in message.ListFields():
         name = description.name

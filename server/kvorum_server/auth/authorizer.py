@@ -17,7 +17,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """Checks requests against the permissions of the user with the given ``number``.
+    """Checks requests against the permissions of one user. ``number`` is that user's numeric id.
 
     ``keys_of_lease`` returns the keys of a lease in this group. ``denied`` is called for each
     denial. ``password_owner`` is the user's name if the user has a password.
@@ -52,8 +52,8 @@ class Authorizer:
         self._keys_of_lease = keys_of_lease
 
     def mask_forbidden_leases(self, submission: Submission) -> bool:
-        """In the lease keep-alive command `submission`, replace each lease id that the user may not
-        renew with 0, so that only the other leases are renewed.
+        """In a client's lease keep-alive command, replace each lease id that the user may not renew
+        with 0, so that only the other leases are renewed.
 
         Return whether any id was changed.
         """
@@ -68,7 +68,7 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the user number to store with a command in the replicated log; 0 = no user."""
+        """Return the numeric user id to store with a command in the Raft log; 0 means no user."""
         # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
@@ -76,8 +76,8 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Write the user's maximum number of sessions or leases into `submission`, if that command
-        may create a session or lease. Limits that the client has set are removed.
+        """Write the user's maximum number of sessions or leases into a client command that may
+        create a session or lease. Limits that the client has set are removed.
 
         Return whether the command was changed.
         """
@@ -95,8 +95,8 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove the session from a read-only user's command `submission`, and return whether it
-        was removed. Only the placeholder session id that read-only users get is removed.
+        """Remove the session id from a read-only user's command, and return whether it was removed.
+        Only the placeholder id that read-only users get instead of a real session is removed.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.
@@ -107,8 +107,9 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """If `submission` opens a session for a read-only user, return an encoded reply with a
-        placeholder session id, because such a user needs no stored session. Otherwise return None.
+        """If a read-only user's command opens a session, return an encoded reply with a placeholder
+        session id. Otherwise return None. Sessions deduplicate retried writes, so such a user needs
+        none.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
@@ -119,7 +120,7 @@ class Authorizer:
         return result.SerializeToString()
 
     def command(self, submission: Submission) -> Error | None:
-        """Return the error for a command that the user may not run, or None."""
+        """Return an error if the user may not run this client command, or None."""
         if self._group == CATALOG_GROUP:
             change = submission.set_password
             # A user may replace its password, but not add one: that would outlive its certificate.

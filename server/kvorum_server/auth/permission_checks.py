@@ -34,7 +34,9 @@ _NODES_ONLY = "only cluster nodes may send this command"
 def authorize_command(
     permissions: Permissions, submission: Submission, lease_keys: LeaseKeys
 ) -> Error | None:
-    """Return the error if a partition command is denied, or None."""
+    """Check a client's command to a partition against `permissions`. Return the error if it is
+    denied, or None.
+    """
     match submission.WhichOneof("command"):
         case "put":
             put = submission.put  # fast path for the most common command
@@ -62,7 +64,9 @@ def authorize_command(
 
 
 def authorize_catalog_command(permissions: Permissions, submission: Submission) -> Error | None:
-    """Return the error if a catalog (group 0) command is denied, or None."""
+    """Check a command to the cluster's metadata group (Raft group 0) against `permissions`. Return
+    the error if it is denied, or None.
+    """
     match submission.WhichOneof("command"):
         case (
             "add_member"
@@ -94,7 +98,9 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
 
 
 def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKeys) -> Error | None:
-    """Return the error if a partition or catalog query is denied, or None."""
+    """Check a query for keys or cluster metadata against `permissions`. Return the error if it is
+    denied, or None.
+    """
     match query.WhichOneof("query"):
         case "get":
             return _read(permissions, query.get.key)
@@ -145,7 +151,7 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 def _check_operation(
     permissions: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
 ) -> Error | None:
-    """Check an operation that can be sent alone or inside a txn."""
+    """Check the permissions for an operation that can be sent alone or inside a txn."""
     match arm:
         case "put":
             return _check_put(permissions, step.put)
@@ -190,7 +196,9 @@ def _check_put(permissions: Permissions, put: Put) -> Error | None:
 
 
 def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Error | None:
-    """Check the compares and both branches, because either branch may run."""
+    """Check the permissions for a txn's compares and both of its branches, because either branch
+    may run.
+    """
     for compare in txn.compares:
         if denial := _read(permissions, compare.key, compare.range_end):
             return denial
@@ -212,8 +220,8 @@ def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Err
 
 
 def _check_part(permissions: Permissions, part: TransactionPart) -> Error | None:
-    """Return an error if `permissions` do not allow every read and write in `part`, else None.
-    `part` holds a transaction's operations on one partition.
+    """Return an error if `permissions` do not allow all of a transaction's reads and writes in one
+    partition. Otherwise return None.
     """
     if part.everything and (denial := authorize_capability(permissions, "backup")):
         return denial
@@ -256,7 +264,9 @@ def _write(permissions: Permissions, key: bytes, range_end: bytes = b"") -> Erro
 
 
 def authorize_capability(permissions: Permissions, capability: Capability) -> Error | None:
-    """Return the error if the user lacks `capability`, or None."""
+    """Return an error if the user lacks `capability`, a cluster-wide permission such as ``backup``.
+    Otherwise return None.
+    """
     if permissions.may(capability):
         return None
     # Membership changes and backups request the status first, so they fail on this capability.

@@ -57,12 +57,12 @@ class Permissions:
         return _covers(self.writes, key, range_end)
 
     def may(self, capability: Capability) -> bool:
-        """Return whether the user has `capability`."""
+        """Return whether the user has `capability`, a cluster-wide permission like ``backup``."""
         return capability in self.capabilities
 
     @property
     def is_administrator(self) -> bool:
-        """Whether the user may change users or members."""
+        """Whether the user may change users or the cluster's membership."""
         return self.may("users") or self.may("members")
 
     @property
@@ -72,7 +72,9 @@ class Permissions:
 
     @property
     def needs_session(self) -> bool:
-        """Whether the user may send non-idempotent commands, which a session must deduplicate."""
+        """Whether the user may send non-idempotent commands. Those need a client session, with
+        which the cluster deduplicates retries.
+        """
         return bool(self.writes) or self.may("members") or self.may("backup")
 
 
@@ -93,8 +95,8 @@ def _bounds(grants: Iterable[Grant]) -> tuple[bytes, ...]:
 
 
 def _end_of(grant: Grant) -> bytes:
-    """Return the exclusive end of the key range that `grant` gives access to, or empty bytes if the
-    range has no end.
+    """Return the exclusive end of the key range that the permission `grant` covers, or empty bytes
+    if the range has no end.
     """
     if not grant.range_end:
         return grant.key + b"\x00"

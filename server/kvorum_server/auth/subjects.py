@@ -51,8 +51,8 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Remove the braces that clients put around the name of a lock, queue or other recipe. The
-    braces are a tag that keeps all keys of the recipe in one partition.
+    """Remove the braces that clients put around the name of a lock, queue or similar object. The
+    braces keep all keys of that object in one partition.
 
     No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
     from ``a}x`` or from itself, and is returned unchanged.

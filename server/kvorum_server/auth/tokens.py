@@ -25,7 +25,7 @@ Creating its token requires a node's disk, which gives full access to the cluste
 
 
 class InvalidToken(Exception):
-    """The token is invalid or has expired."""
+    """A login token is invalid or has expired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,8 @@ RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
 def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
-    """Return a signed login token for the user `identity`. It expires at `end`, a time in
-    milliseconds on the cluster's clock (the log time of the catalog, group 0).
+    """Return a signed login token for the user `identity`. It expires at `end`, in milliseconds on
+    the cluster's clock (the timestamps in the log entries of Raft group 0).
     """
     assert accounts.state.token_key, "the token signing key is missing"
     claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)
@@ -52,7 +52,7 @@ def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
 
 
 def read_token(accounts: AccountTable, token: str, log_time: int) -> Identity:
-    """Return the user that `token` identifies. Raise InvalidToken if it is invalid."""
+    """Return the user that a login token identifies. Raise InvalidToken if it is invalid."""
     number, password_version, _ = _verify(accounts, token, log_time)
     if number == RESCUE_NUMBER:
         return RESCUE
@@ -70,7 +70,7 @@ def token_end(accounts: AccountTable, token: str, log_time: int) -> int:
 
 
 def _verify(accounts: AccountTable, token: str, log_time: int) -> tuple[int, int, int]:
-    """Return the user number, password version and expiry time of a valid token."""
+    """Return the numeric user id, password version and expiry time of a valid login token."""
     try:
         data = urlsafe_b64decode(token + "=" * (-len(token) % 4))
     except ValueError:  # invalid base64, or a non-ASCII character

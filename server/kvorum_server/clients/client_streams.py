@@ -95,19 +95,19 @@ class ClientStreams:
         return self._callers.get(number)
 
     def accounts_changed(self) -> bool:
-        """Return whether the accounts have changed since the last call."""
+        """Return whether the users, roles or auth state have changed since the last call."""
         before, self._checked_version = self._checked_version, self.access.version
         return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
         """Call `check` when the authentication token of stream `number` expires. `log_time` is the
-        expiry time on the cluster's clock, in milliseconds.
+        expiry time in milliseconds on the cluster's clock (the timestamps in Raft log entries).
         """
         self._expiries[number] = log_time, check
         self._next_expiry = min(self._next_expiry, log_time)
 
     def expire_tokens(self) -> None:
-        """End the streams whose token has expired; called once per tick."""
+        """End the client streams whose login token has expired. Called periodically."""
         now = self.access.log_time
         if now < self._next_expiry:
             return
@@ -151,7 +151,9 @@ class ClientStreams:
         self._by_user[user] += 1
 
     def close(self, number: int) -> None:
-        """Unregister a stream and make the ReplicaManager release its resources."""
+        """Unregister a client stream, and have the node release the resources that it holds for
+        that stream.
+        """
         if number in self._greeted:
             user = self._greeted.pop(number)
             self._by_user[user] -= 1
@@ -223,7 +225,9 @@ class ClientStream(QueuedStream[Item]):
         return self._sent_version is not None
 
     def revalidate(self) -> None:
-        """End the stream if its token or its user is not valid after a change of the accounts."""
+        """End this client stream if its login token or its user is invalid after a change to the
+        users, roles or auth state.
+        """
         if not self.is_greeted:
             return
         if self.identity is not None:
