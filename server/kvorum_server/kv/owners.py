@@ -18,7 +18,9 @@ class Owners:
         self.by_user: dict[int, set[int]] = {}
 
     def move(self, identity: int, source: int, target: int) -> None:
-        """Change the owner of the session or lease `identity` from user `source` to `target`."""
+        """Change the owner of the session or lease with the id `identity` from user `source` to
+        user `target`.
+        """
         if source == target:
             return
         if source:

@@ -74,7 +74,8 @@ class Queries:
         """The cached key count, minus ``Versions.added``. None until all keys are first counted."""
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
-        """Run `query` at `log_time` (ms). Return a RunningScan if it is too large for one step.
+        """Run `query` at `log_time`, the time on the Raft group's clock in milliseconds. Return its
+        result, or a RunningScan to continue later if the range is too large for one step.
 
         Raises Rejection if the query is rejected.
         """
@@ -106,7 +107,8 @@ class Queries:
                 )
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
-        """Raise LOCKED if the keys are locked by a transaction that may already be committed.
+        """Raise LOCKED if the keys that `query` reads are locked by a transaction that may already
+        be committed.
 
         The whole range is checked, because later pages are read at the same revision. Reads of past
         revisions need no check.

@@ -33,8 +33,9 @@ class Rejection(Exception):
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:
-        """Return this error as an encoded Result, which must be identical on all replicas. If the
-        log entry's feature level `level` predates the current wording, use the legacy message.
+        """Return this error as an encoded Result, which must be identical on all replicas. `level`
+        is the log entry's format version. If it predates the current wording, use the legacy
+        message.
         """
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:
@@ -43,7 +44,7 @@ class Rejection(Exception):
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:
-    """Raise WRONG_GROUP if `key` belongs to another partition."""
+    """Raise WRONG_GROUP if the hash of `key` is outside `tokens`, this partition's hash range."""
     if not tokens.holds(key):
         raise Rejection(
             ErrorCode.WRONG_GROUP,

@@ -41,7 +41,9 @@ FULL = encoded_error(
 
 
 def check_request(submission: Submission, arm: str | None) -> None:
-    """Raise Rejection if the submission's request id is invalid or not allowed for its command."""
+    """Raise Rejection if the client command `submission` has an invalid request id, or is of a kind
+    that allows none. A request id lets the server recognize a retry.
+    """
     request = submission.request
     if submission.session:
         raise Rejection(
@@ -67,8 +69,8 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the identifier under which the result of `request` is stored: the request id, combined
-    with the user number `user` unless that is 0.
+    """Return the identifier under which the result of `request` is stored. It is the request id
+    combined with `user`, the numeric id of the authenticated user, unless that is 0.
 
     A name that includes a user is longer than any plain id, so no id can be crafted to read another
     user's result.
@@ -77,7 +79,9 @@ def _name(request: RequestId, user: int) -> bytes:
 
 
 def _stem(request: RequestId) -> bytes:
-    """Return the row key prefix under which all users' results for this request id are stored."""
+    """Return the storage key prefix under which all users' results for this request id are
+    stored.
+    """
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
@@ -172,7 +176,9 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Store the total size of the retained request ids, if the log entry changed it."""
+        """Store the total size of the results that are cached for retries, if the log entry just
+        applied has changed it.
+        """
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))
             self._written = self._bytes
@@ -184,7 +190,9 @@ class RequestIds:
         return len(key) - len(self._prefix) + len(row)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the total size differs from that of the rows."""
+        """Raise AssertionError if the tracked size of the cached results differs from their size in
+        storage.
+        """
         rows = self._overlay.scan(self._row_key(0, b""), self._end)
         assert self._bytes == sum(self._size(key, row) for key, row in rows), (
             "the total size is wrong"

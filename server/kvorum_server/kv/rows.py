@@ -99,7 +99,9 @@ REVISION_MAX = 2**63 - 1
 
 
 class HistoryKind(enum.IntEnum):
-    """First byte of a history row. Values are on disk: never renumber."""
+    """The first byte of a stored past version of a key, which identifies its format. Values are on
+    disk: never renumber.
+    """
 
     POINTER = 0
     INLINE = 1
@@ -111,25 +113,29 @@ TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """Return the user number of the owner, which is stored in `row` after the other fields, at
-    offset `end`. Return 0 (no owner) if the row ends at that offset.
+    """Return the numeric id of the owning user, which is the last field of the stored value `row`
+    and starts at offset `end`. Return 0 (no owner) if `row` ends at that offset.
     """
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 
 
 def encoded_owner(owner: int) -> bytes:
-    """Encode the owning user's number for the end of a row. User 0 (none) is encoded as empty."""
+    """Encode `owner`, the numeric id of a user, as the last field of a stored value. The id 0 (no
+    owner) is encoded as empty bytes.
+    """
     return OWNER.pack(owner) if owner else b""
 
 
 def mod_revision(version: bytes) -> int:
-    """Return the revision that wrote `version`."""
+    """Return the revision that wrote `version`, an encoded version of a key."""
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision
 
 
 def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
-    """Return the events in `row` in order, as (previous revision, key, version)."""
+    """Return the watch events in the stored value `row` in order, each as (previous revision, key,
+    encoded key version).
+    """
     found = []
     offset = EVENT_ROW.size
     while offset < len(row):

@@ -76,7 +76,8 @@ class Page:
     __slots__ = ("_budget", "_count_only", "_keys_only", "_limit_left", "result")
 
     def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
-        """Create an empty result page. `budget` may be None only for a count-only query.
+        """Create an empty page of range results. `budget` limits its items and bytes, and may be
+        None only for a count-only query.
 
         A count is not paged: it covers the whole range.
         """

@@ -317,7 +317,7 @@ class SessionTable:
     # --- Loading ---
 
     def _load(self) -> OrderedDict[int, Session]:
-        """Load the sessions from the rows, ordered by last use."""
+        """Load the client sessions from storage, ordered by last use."""
         sessions: dict[int, Session] = {}
         for key, row in self._overlay.scan(self._prefix, self._end):
             identity, index = SESSION_KEY.unpack_from(key, len(self._prefix))
@@ -342,7 +342,9 @@ class SessionTable:
         return OrderedDict((session.identity, session) for session in ordered)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the sessions in memory, or their order, differ from the rows."""
+        """Raise AssertionError if the sessions in memory, or their order, differ from those in
+        storage.
+        """
         assert not self._touched, "an entry is in progress"
         loaded = self._load()
         assert list(loaded) == list(self._sessions), "sessions must be ordered by last use"
@@ -370,7 +372,9 @@ def _owners_of(sessions: Mapping[int, Session]) -> Owners:
 
 
 def _results(row: bytes) -> tuple[list[tuple[int, bytes]], int]:
-    """Return the (sequence, encoded result) pairs in a session row, and their end offset."""
+    """Return the (sequence number, encoded result) pairs in a stored session value, and the offset
+    at which they end.
+    """
     results = []
     _, _, count = SESSION_ROW.unpack_from(row)
     offset = SESSION_ROW.size

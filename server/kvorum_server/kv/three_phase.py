@@ -111,14 +111,17 @@ class Phases:
         return tuple(g for g in self._phases[number].participants if g != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
-        """Return whether this group has pre-committed, after which it cannot abort on its own.
+        """Return whether this Raft group has pre-committed the transaction `number` (phase two of
+        three-phase commit). After that, the group cannot abort it on its own.
 
         Aborting is safe before that, because the transaction cannot commit without this group.
         """
         return bool(self._phases[number].confirmed)
 
     def pre_commit(self, number: bytes, stamp: int) -> None:
-        """Record that this group has pre-committed, which means that all groups have prepared."""
+        """Record that this Raft group has pre-committed the transaction `number`, which means that
+        all participating groups have prepared it.
+        """
         if not self.has_pre_committed(number):
             phase = self._copy(number)
             phase.confirmed.append(self._group)
@@ -216,7 +219,9 @@ class Phases:
         return {key[len(self._prefix) :]: Phase.FromString(row) for key, row in rows}
 
     def check_invariants(self, prepared: Container[bytes]) -> None:
-        """Raise AssertionError if the in-memory phases differ from the stored rows."""
+        """Raise AssertionError if the three-phase commit state in memory differs from that in
+        storage.
+        """
         assert self._phases == self._load(), "the phases differ from the rows"
         assert all(number in prepared for number in self._phases), "a phase has no prepared row"
 

@@ -177,7 +177,8 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate the reads in `part`, and return its writes as unconditional puts and deletes.
+        """Validate the reads in `part`, this Raft group's share of a transaction. Return its writes
+        as unconditional puts and deletes.
 
         The returned operations can no longer fail.
 
@@ -222,7 +223,9 @@ class Transactions:
     # --- Three-phase commit ---
 
     def pre_commit(self, command: PreCommit, result: Result, _: Budget) -> None:
-        """Record that all participants have prepared, so this group cannot abort on its own."""
+        """Record that all Raft groups in a transaction have prepared it (phase two of three-phase
+        commit). This group can then no longer abort it on its own.
+        """
         identity = command.transaction
         if identity.number in self._phases:
             self._phases.pre_commit(identity.number, self.stamp)
@@ -273,7 +276,8 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commit or abort a transaction. A rejected commit leaves it permanently aborted.
+        """Commit or abort a transaction in the Raft group that decides its outcome. A rejected
+        commit leaves it permanently aborted.
 
         At this point all of its reads are still valid, because they are locked or validated here.
 
@@ -388,7 +392,7 @@ class Transactions:
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Record that some participants have applied the transaction's outcome."""
+        """Record that some of the Raft groups in a transaction have applied its commit or abort."""
         self._decisions.settle(settle)
         result.done.SetInParent()
 
@@ -421,7 +425,9 @@ class Transactions:
 
     @property
     def are_finished(self) -> bool:
-        """Whether this group has no prepared transaction and no outcome left to deliver."""
+        """Whether this Raft group has no prepared transaction, and no commit or abort decision that
+        other groups still have to apply.
+        """
         return not (self._prepared or self._decisions.unsettled)
 
     def deferred_requests(

@@ -92,7 +92,7 @@ class TxnExecution:
         answer.revision = self._versions.revision_so_far
 
     def _run_one(self, operation: Operation, result: Result) -> None:
-        """Run an operation other than a nested txn.
+        """Run one operation of a Txn command. The operation must not be a nested Txn.
 
         Only single keys can be read at a past revision. A sliced query can read such a range
         instead, with the same result, because past revisions are immutable.
@@ -182,7 +182,9 @@ def _branch(txn: Txn, succeeded: bool) -> Sequence[Operation]:
 
 
 def _compare(compare: Compare, version: bytes | None) -> bool:
-    """Return whether `compare` holds for `version`. An absent key has zeros and no value."""
+    """Return whether `compare` holds for `version`, the stored version of a key. For an absent key,
+    the numeric fields count as zero and there is no value.
+    """
     target = compare.WhichOneof("target")
     if target == "value":
         if version is None:

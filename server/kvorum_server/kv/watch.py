@@ -194,7 +194,7 @@ class GroupWatches:
     # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """Register a new watch, which stays paused until ``join`` is called."""
+        """Register a new watch. It receives no events until ``join`` starts it."""
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
@@ -214,7 +214,7 @@ class GroupWatches:
         watch_group.add(watch)
 
     def park(self, watch: GroupWatch) -> None:
-        """Pause a watch until ``join`` is called. Idempotent."""
+        """Stop delivering events to a watch until ``join`` resumes it. Idempotent."""
         watch_group = watch.watch_group
         if watch_group is not None:
             watch_group.remove(watch)
@@ -319,7 +319,8 @@ class GroupWatches:
         return queued
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the watch groups are inconsistent.
+        """Raise AssertionError if the sets of watches, one per position in the event history, are
+        inconsistent.
 
         Watch groups are non-empty and have distinct positions. A watch is either in one watch group
         or *parked*.

@@ -135,7 +135,7 @@ class WatchIndex(Generic[AnyWatcher]):
             self._unused += 1
 
     def find(self, key: bytes) -> list[AnyWatcher]:
-        """Return the watchers whose range contains `key`."""
+        """Return the watchers whose key range contains `key`."""
         found = list(self._points.get(key, ()))
         if not self._spans:
             return found

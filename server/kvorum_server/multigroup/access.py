@@ -52,7 +52,8 @@ UNLIMITED = Permissions.of([RESCUE_ROLE])
 
 
 class Access:
-    """Checks requests on one node against its catalog replica.
+    """Authenticates and authorizes requests on one node, using the node's copy of the cluster's
+    users and roles.
 
     ``requires_tls`` means that the node accepts only TLS connections. Auth can be enabled only on
     such nodes, so other nodes need not wait to learn whether it is.
@@ -79,7 +80,7 @@ class Access:
         self._compiled_version = 0
 
     def tick(self, now: int) -> None:
-        """Record whether the local catalog replica is up to date."""
+        """Record whether this node's copy of the cluster's users and roles is up to date."""
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is not None and (replica.is_leader or replica.is_fresh(FRESH_MS)):
@@ -116,8 +117,9 @@ class Access:
 
     @property
     def log_time(self) -> int:
-        """The cluster's clock in milliseconds, according to this node's replica of the catalog (the
-        metadata group). It is 0 if the node has no such replica.
+        """The cluster's clock: the millisecond timestamp that leaders write into log entries. It is
+        read from this node's replica of the catalog (the metadata group), and is 0 if there is
+        none.
         """
         replica = self._replicas.get(CATALOG_GROUP)
         return 0 if replica is None else replica.log_time
@@ -197,7 +199,9 @@ class Access:
         return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
-        """Return the name of user `number`: ``#number`` if it was removed, empty for 0."""
+        """Return the name of the user with the id `number`. The result is ``#number`` for a removed
+        user, and empty for 0.
+        """
         accounts = self._accounts
         return "" if accounts is None or not number else accounts.name_of(number) or f"#{number}"
 

@@ -48,7 +48,7 @@ class Balancing:
         """Why leaving or draining members still hold replicas; empty if they are not blocked."""
 
     def tick(self, ticks: int = 1) -> None:
-        """Advance by `ticks` ticks."""
+        """Add `ticks` to the count of elapsed timer ticks."""
         self._ticks += ticks
 
     # --- Catalog leader ---
@@ -56,7 +56,8 @@ class Balancing:
     def plan(
         self, replica: Replica, catalog: CatalogMachine, bootstrap: Bootstrap
     ) -> list[Submission]:
-        """Return the placement changes to propose. The catalog leader calls this every few ticks.
+        """Return the commands that move replicas or leaders between nodes. The leader of the
+        catalog (the metadata group) calls this every few ticks and proposes them.
 
         `replica` is the catalog replica, which knows the connectivity and disk state of all nodes.
         Replicas move off a node that has been absent for ``node_absence_ms_max``. A new leader

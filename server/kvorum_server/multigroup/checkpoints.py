@@ -60,7 +60,8 @@ class Checkpoints:
         self._is_disk_full = False
 
     def check_logs(self, *, disk_full: bool) -> None:
-        """Check, once per tick, whether any log needs a checkpoint so that it can be compacted.
+        """Check, once per tick, whether any Raft log needs a checkpoint (a flush of the applied
+        state to disk) so that it can be compacted.
 
         That applies to a log that is too long, and to one with a skipped entry, which a new replica
         would otherwise apply.
@@ -81,22 +82,29 @@ class Checkpoints:
         )
 
     def count(self, records: list[Record]) -> None:
-        """Count new write-ahead log records towards the next checkpoint."""
+        """Add `records` to the count of log entries and bytes that triggers the next checkpoint (a
+        flush of the applied state to disk).
+        """
         for record in records:
             if isinstance(record, EntriesAppended):
                 self._log_entries += len(record.entries)
                 self._log_bytes += sum(len(entry.payload) for entry in record.entries)
 
     def rows_changed(self) -> None:
-        """Record that rows were written since the last checkpoint."""
+        """Record that the storage engine has changes that the last checkpoint (flush to disk) does
+        not include.
+        """
         self._has_rows = True
 
     def after_flush(self, action: Action) -> None:
-        """Request a flush of all rows written so far, and run `action` when it completes."""
+        """Request a flush of everything written to the storage engine so far, and run `action` when
+        it completes.
+        """
         self._waiting.append(action)
 
     def start_when_due(self, now: int) -> None:
-        """Start a checkpoint if one is due. Call after the applied rows are written to the engine.
+        """Start a checkpoint (a flush of the applied state to disk) if one is due. Call this after
+        the applied changes are written to the storage engine.
 
         A checkpoint is due by bytes, by entries, by age if there were writes, or when a log is too
         long. On a full disk it is also due every second with changes, because deleted data uses
@@ -126,7 +134,8 @@ class Checkpoints:
         self.after_flush(lambda outbox: self._saved(noted, outbox))
 
     def _saved(self, noted: Mapping[GroupId, tuple[int, int]], outbox: Outbox) -> None:
-        """Record the completed checkpoint in the write-ahead log, then compact the logs.
+        """Record in the write-ahead log that the applied state is now flushed to disk, then compact
+        the Raft logs.
 
         Skip replicas that were removed meanwhile or that switched to a snapshot in another space.
         """
@@ -146,7 +155,9 @@ class Checkpoints:
             replica.compact_log(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
-        """Return the number of a flush to start, or None if none is needed or one is running."""
+        """Return the sequence number of a storage engine flush to start, or None if none is needed
+        or one is running.
+        """
         if self._in_flight is not None or not self._waiting:
             return None
         self._last_flush += 1

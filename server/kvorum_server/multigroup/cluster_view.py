@@ -23,7 +23,9 @@ class ClusterView:
 
     @property
     def catalog(self) -> CatalogMachine | None:
-        """This node's catalog, or None if it has none or it is being rebuilt."""
+        """This node's copy of the catalog (the cluster's metadata), or None if it has none or the
+        copy is being rebuilt.
+        """
         replica = self._replicas.get(CATALOG_GROUP)
         return None if replica is None or replica.consensus.rebuilding else self._last_known()
 
@@ -49,12 +51,16 @@ class ClusterView:
 
     @property
     def level(self) -> int:
-        """The feature level at which this node's leaders propose entries."""
+        """The cluster's feature level: the version of the replicated formats that this node's
+        leaders use in new log entries.
+        """
         catalog = self._last_known()
         return INITIAL_LEVEL if catalog is None else catalog.level
 
     def addresses(self) -> dict[NodeId, tuple[str, str]]:
-        """Return the name and address of every member, according to the catalog."""
+        """Return the name and address of every member, according to this node's copy of the
+        cluster's metadata.
+        """
         catalog = self._last_known()
         if catalog is None:
             return {}

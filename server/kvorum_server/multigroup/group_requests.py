@@ -100,7 +100,9 @@ class GroupRequests:
         self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:
-        """Expire unanswered calls and retry timers. Callers retry on their own."""
+        """Advance by one tick, and expire retry timers and unanswered requests to group leaders.
+        Callers retry on their own.
+        """
         self._ticks += 1
         for number, call in list(self._calls.items()):
             age = self._ticks - call.begun_at
@@ -233,7 +235,9 @@ class GroupRequests:
     # --- Incoming calls ---
 
     def receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Proposed | None:
-        """Handle a peer's GroupCall or GroupAnswer. Return a GroupCall as a Proposed event."""
+        """Handle a command that a peer sent to a group leader (GroupCall), or the response to one
+        (GroupAnswer). Return a command as a Proposed event, and None for a response.
+        """
         message = envelope.message
         if isinstance(message, GroupAnswer):
             self._handle_response(message, peer, outbox)
@@ -250,7 +254,7 @@ class GroupRequests:
 
     @property
     def has_pending(self) -> bool:
-        """Whether any call or retry timer is pending."""
+        """Whether any request to a group leader, or any retry timer, is pending."""
         return bool(self._calls or self._deferred_requests)
 
     @property

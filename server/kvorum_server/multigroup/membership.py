@@ -147,7 +147,9 @@ class MembershipManager:
         return self._next_check_at() - self._ticks if is_settled else 1
 
     def _next_check_at(self) -> int:
-        """Return the tick of the next check of all groups, which coincides with a heartbeat."""
+        """Return the tick at which the membership of all groups is next checked. That tick
+        coincides with a heartbeat.
+        """
         is_idle = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
         )
@@ -271,7 +273,9 @@ class MembershipManager:
         self.call(Submission(report_group=ReportGroup(report=report)), outbox)
 
     def _describe(self, outbox: Outbox) -> None:
-        """Update this node's address, zone, weight and supported level in the catalog if needed."""
+        """Update this node's entry in the cluster's member list if it is out of date. The entry has
+        its address, zone, weight and highest supported feature level (format version).
+        """
         catalog = self._directory.catalog
         known = None if catalog is None else catalog.roster.members.get(self._identity)
         if known is None or known.leaving_since:
@@ -290,8 +294,8 @@ class MembershipManager:
             self.call(Submission(set_member=described), outbox)
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
-        """Request that the cluster's feature level be raised to the level chosen at bootstrap, once
-        all members support that level.
+        """Request that the cluster's feature level (format version) be raised to the level chosen
+        when the cluster was created, once all members support that level.
 
         Every node sends the command, because the catalog leader may run a release that does not.
         """
@@ -302,7 +306,8 @@ class MembershipManager:
             self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
     def _generate_token_key(self, outbox: Outbox) -> None:
-        """On the catalog leader: generate the token signing key as soon as there are users.
+        """Generate the key that signs login tokens as soon as there are users. Only the leader of
+        the catalog (the metadata group) does this.
 
         Users need the key to log in as soon as auth is enabled.
         """
@@ -348,7 +353,9 @@ class MembershipManager:
     # --- Calls ---
 
     def join_requested(self, event: JoinRequested, outbox: Outbox) -> None:
-        """Propose to add a joining node as a member, if the catalog expects it."""
+        """Propose to add a joining node as a member, if an operator has allowed its name to
+        join.
+        """
         catalog = self._directory.catalog
         if catalog is None or event.name not in catalog.roster.expected:
             return
@@ -363,7 +370,7 @@ class MembershipManager:
         self.call(Submission(join_member=join), outbox)
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
-        """Send a command to the catalog leader."""
+        """Send a command to the leader of the catalog (the metadata group)."""
         self._calls.call(CATALOG_GROUP, submission, outbox)
 
     # --- Creating and removing replicas ---
@@ -399,14 +406,17 @@ class MembershipManager:
         return replica
 
     def end(self, replica: Replica, outbox: Outbox) -> None:
-        """Remove a replica that is no longer a member, with its log and rows."""
+        """Remove a replica that is no longer a member of its group, with its log and stored
+        data.
+        """
         outbox.transitions.append(replica.transition("replica removed", {}))
         self._replicas.retire(replica, outbox)
 
     # --- Admission checks ---
 
     def auth_obstacle(self) -> str | None:
-        """Return why auth cannot be enabled now, or None. Call on the catalog leader.
+        """Return why auth cannot be enabled now, or None. Call this on the leader of the catalog
+        (the metadata group).
 
         If this node accepts only TLS, all of its connected peers use TLS.
         """

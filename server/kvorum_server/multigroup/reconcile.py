@@ -34,7 +34,8 @@ def next_step(
     voters_min: int = 0,
     gone: Collection[ReplicaId] = (),
 ) -> Step:
-    """Return the next step from the committed `configuration` towards `placement`.
+    """Return the next membership change that takes a Raft group from its committed `configuration`
+    towards `placement`, the nodes that should hold its replicas.
 
     `caught_up` are the learners with a nearly complete log. `able` are the replicas that can serve,
     including the leader. No voter is removed if fewer than `voters_min` would remain. `gone` are

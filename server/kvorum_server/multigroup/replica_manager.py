@@ -146,7 +146,7 @@ class ReplicaManager:
             self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
-        """Set this node's advertised address, which the catalog may not have yet."""
+        """Set this node's advertised address, which the cluster's member list may not have yet."""
         self._membership.address = address
 
     # --- Start ---
@@ -163,7 +163,9 @@ class ReplicaManager:
         self.config = self.access.config = self._replicas.config
 
     def _bootstrap(self, bootstrap: Bootstrap, outbox: Outbox) -> None:
-        """Store the cluster's bootstrap record and create this node's replicas."""
+        """Store `bootstrap`, the record of the cluster's initial members and settings, and create
+        this node's replicas.
+        """
         if self.bootstrap is not None:
             assert self.bootstrap == bootstrap, "the bootstrap record is never replaced"
             return
@@ -241,18 +243,24 @@ class ReplicaManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether ``turn`` must be called again even without new events."""
+        """Whether work is pending, so that the processing step ``turn`` must run again even without
+        new events.
+        """
         return bool(self._active) or self._watches.has_work or self._group_requests.has_work
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming ticks that the caller may sleep through; see ``skip_ticks``."""
+        """The number of upcoming timer ticks that have no work, so that the node may sleep through
+        them. See ``skip_ticks``.
+        """
         if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
         return self._skipper.skippable_ticks
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count `ticks` ticks that the node slept through. Do not call during ``turn``."""
+        """Count `ticks` timer ticks that the idle node slept through. Do not call this while
+        ``turn`` is processing events.
+        """
         self._skipper.skip(ticks)
 
     def _deactivate_idle(self) -> None:
@@ -295,7 +303,9 @@ class ReplicaManager:
         return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """Add `replica` to the active replicas, which are the only ones that ``turn`` processes."""
+        """Add `replica` to the replicas that have pending work. ``turn``, which processes the
+        node's events, visits only those.
+        """
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
             self._active[replica.group] = replica
@@ -372,7 +382,9 @@ class ReplicaManager:
     def _find(
         self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox
     ) -> Replica | None:
-        """Return the replica of `group`. If there is none, reject all `ids` and return None."""
+        """Return this node's replica of `group`. If there is none, reject the client requests `ids`
+        and return None.
+        """
         replica = self.replicas.get(group)
         if replica is None:
             if self.bootstrap is None:
@@ -518,7 +530,9 @@ class ReplicaManager:
                     del self._active[group]
 
     def _collect_garbage(self) -> bool:
-        """Delete a limited number of compacted rows in one group. Return False if none remain."""
+        """Delete a limited number of compacted key versions in one group. Return False if none
+        remain.
+        """
         groups = sorted(self.replicas)
         last = bisect_right(groups, self._last_collected)
         for group in groups[last:] + groups[:last]:
@@ -534,8 +548,8 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Before the node stops, propose a no-op entry in every group that has leases. The entry
-        stores the group's clock (log time), by which leases expire.
+        """Before the node stops, propose a no-op entry in every group that has leases. The entry's
+        timestamp saves the group's clock, by which leases expire.
 
         If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
         leases regain the time since that entry.
@@ -597,7 +611,9 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether every group with leases has durably recorded its log time at shutdown."""
+        """Whether every group with leases has durably stored the time of its lease clock, as it
+        must before the node stops.
+        """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time
             for group, log_time in self._log_time_at_stop.items()
@@ -605,7 +621,9 @@ class ReplicaManager:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the node's state is inconsistent. Do not call during ``turn``."""
+        """Raise AssertionError if the node's state is inconsistent. Do not call this while ``turn``
+        is processing events.
+        """
         assert len(self._overlay) == 0, "the turn left unwritten rows"
         self._writes.check_invariants()
         self._watches.check_invariants()

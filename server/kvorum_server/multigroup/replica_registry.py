@@ -187,7 +187,7 @@ class ReplicaRegistry:
         )
 
     def retire(self, replica: Replica, outbox: Outbox) -> None:
-        """Remove a replica permanently. Its rows are deleted once the removal is durable."""
+        """Remove a replica permanently. Its stored data is deleted once the removal is durable."""
         assert self.by_group[replica.group] is replica
         del self.by_group[replica.group]
         self.retired[replica.group] = replica.replica

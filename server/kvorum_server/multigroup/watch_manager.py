@@ -53,7 +53,7 @@ class ConnectionWatches:
 
     @property
     def user(self) -> int | None:
-        """The number of the user; None without auth."""
+        """The numeric id of the authenticated user, or None if auth is disabled."""
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
@@ -301,7 +301,9 @@ class WatchManager:
         )
 
     def _changes(self, group: GroupId) -> Changes | None:
-        """Return the event source of `group`, or None if this node cannot serve its watches."""
+        """Return the history of key changes in `group`, or None if this node cannot serve its
+        watches.
+        """
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.rebuilding:
             return None
@@ -392,7 +394,9 @@ class WatchManager:
             outbox.watched(connection).progress[group] = position[0] - 1, newest
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the watch tables are inconsistent."""
+        """Raise AssertionError if the watches listed by connection and by group are
+        inconsistent.
+        """
         assert self.count == sum(len(one.watches) for one in self._watchers.values())
         for watches in self._groups.values():
             watches.check_invariants()

@@ -37,7 +37,8 @@ class Writes:
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Return a Write for the log records in `outbox`, or None if there are none.
+        """Return a request to append the records in `outbox` to the write-ahead log, or None if
+        there are no records.
 
         The messages and callbacks in `outbox` that need a durable write are kept until ``confirm``.
         """
@@ -52,11 +53,13 @@ class Writes:
         return None
 
     def confirm(self, number: int) -> Iterator[PendingWrite]:
-        """Remove and yield, in order, the writes up to `number`, which are now durable."""
+        """Remove and yield, in order, the log writes up to the sequence number `number`, which are
+        now durable.
+        """
         while self._in_flight and self._in_flight[0].number <= number:
             yield self._in_flight.popleft()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the write numbers are not consecutive."""
+        """Raise AssertionError if the sequence numbers of the unsynced log writes have a gap."""
         numbers = [write.number for write in self._in_flight]
         assert numbers == list(range(self._last - len(numbers) + 1, self._last + 1))

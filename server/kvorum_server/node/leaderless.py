@@ -28,7 +28,9 @@ class LeaderlessGroups:
         self._warned_at = float("-inf")
 
     def check(self, now: float) -> None:
-        """Check all groups and log if necessary. Called periodically."""
+        """Log a warning while any Raft group has no leader, and log its recovery. Called
+        periodically.
+        """
         replicas = self._manager.replicas.items()
         missing = [group for group, replica in replicas if not replica.consensus.has_leader_contact]
         self._since = {group: self._since.get(group, now) for group in missing}

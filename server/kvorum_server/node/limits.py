@@ -154,7 +154,8 @@ AT_LEAST = (
 
 
 def make_consistent(config: Config) -> tuple[Config, list[str]]:
-    """Return a config with consistent limits, and a note for each value that was changed.
+    """Return a copy of `config` in which no limit conflicts with another, and a message for each
+    value that was changed.
 
     >>> config, notes = make_consistent(Config(append_bytes_max=1 << 26))
     >>> config.append_bytes_max >> 20, notes[0].partition(",")[0]

@@ -59,7 +59,7 @@ class LocalMember:
         return before != (initial_cluster, joins)
 
     def rejoin(self) -> None:
-        """Prepare to rejoin as a new node after the log was lost.
+        """Prepare to rejoin the cluster as a new node after this node's write-ahead log was lost.
 
         Raise ConfigError if no other member is known.
         """
@@ -72,7 +72,9 @@ class LocalMember:
             )
 
     def check_options(self) -> None:
-        """Raise ConfigError if the options contradict the data directory."""
+        """Raise ConfigError if the server options contradict the cluster or node name stored in the
+        data directory.
+        """
         manager, bootstrap = self._manager, self._manager.bootstrap
         if bootstrap is not None:
             initial_names = {member.identity: member.name for member in bootstrap.members}
@@ -195,12 +197,15 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        """Whether this is the one initial node that creates a new cluster's bootstrap record."""
+        """Whether this is the one initial node that creates the new cluster, by writing the record
+        of its initial members and settings.
+        """
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return the bootstrap record of a new cluster, or None if it must not be created now.
+        """Return the record of a new cluster's initial members and settings, or None if this node
+        must not create the cluster now.
 
         The first node in ``initial_cluster`` creates it once, when `fresh` has the handshakes of
         all the others.
@@ -241,7 +246,9 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Convert (name, address) pairs to contacts, skipping names that are not in `identities`."""
+    """Convert (name, address) pairs to Contact objects, the peers to connect to. Skip names that
+    are not in `identities`.
+    """
     return tuple(
         Contact(address, name, identities[name]) for name, address in places if name in identities
     )

@@ -19,7 +19,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 
 class LogWriter:
-    """Writes the log records of a ReplicaManager.
+    """Writes the records of a node's replicas to the write-ahead log.
 
     ``sync`` starts a sync and calls its argument on completion. ``appended`` receives the number of
     the newest durable write.

@@ -101,7 +101,7 @@ class Node:
     # --- Startup ---
 
     async def run(self) -> int:
-        """Serve until SIGTERM or SIGINT and return 0, or return 1 after a bug.
+        """Serve until SIGTERM or SIGINT and return 0. Return 1 after an unexpected exception.
 
         Raise ConfigError or StorageError, with a one-line message, if the node cannot start or
         continue.
@@ -170,7 +170,7 @@ class Node:
         self._log.warning("certificates not renewed", reason=reason)
 
     def _open(self, resources: contextlib.ExitStack) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-        """Open the log and the engine. Raise StorageError on failure."""
+        """Open the write-ahead log and the storage engine. Raise StorageError on failure."""
         opened, engine, manager = open_directory(
             self.config,
             may_join=bool(named_others(self.config) or self.config.discovery_srv),
@@ -307,7 +307,7 @@ class Node:
         return self._audit.write
 
     def _write_audit_records(self, acts: Sequence[AuditRecord]) -> None:
-        """Write the records `acts` to the audit log, if it is enabled."""
+        """Write the audit records `acts` to the audit log, if it is enabled."""
         if self._audit is not None:
             for act in acts:
                 caller = self.core.clients.caller_of(act.connection)
@@ -408,12 +408,12 @@ class Node:
                 self._fail(error)
 
     def expelled(self, reason: str) -> None:
-        """See ``Driver``."""
+        """Stop the node with an error, because its peers reject it. Implements ``Driver``."""
         if not self._stopped.done():
             self._stopped.set_exception(ConfigError(reason))
 
     def leave(self) -> None:
-        """See ``Driver``."""
+        """Stop the node, because it was removed from the cluster. Implements ``Driver``."""
         if not self._stopped.done():
             reason = "removed from the cluster; its data is no longer needed and may be deleted"
             self._log.info("leaving", reason=reason, data=str(self.config.data))
@@ -422,7 +422,7 @@ class Node:
     # --- Driver interface ---
 
     def turn_soon(self) -> None:
-        """See ``Driver``."""
+        """Schedule the processing of the queued events. Implements ``Driver``."""
         self._loop.call_soon(self._guard, self._turn, boot_time())
 
     def _turn(self, due_at: float) -> None:
@@ -453,7 +453,7 @@ class Node:
             self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
-        """See ``Driver``."""
+        """Schedule the next timer tick for the time `at`. Implements ``Driver``."""
         if self._alarm is not None:
             self._alarm.cancel()
         self._alarm = self._loop.call_later(max(0.0, at - boot_time()), self._guard, self._tick)
@@ -483,7 +483,7 @@ class Node:
         self._plaintext_alarm = alarm
 
     def sync(self, done: Callable[[], None]) -> None:
-        """See ``Driver``."""
+        """Sync the write-ahead log in a thread, then call `done`. Implements ``Driver``."""
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
@@ -493,11 +493,11 @@ class Node:
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
 
     def flush(self, done: Callable[[], None]) -> None:
-        """See ``Driver``."""
+        """Flush the storage engine in a thread, then call `done`. Implements ``Driver``."""
         self._flush_worker.submit(self.core.engine.flush, done)
 
     def dial(self, address: str) -> None:
-        """See ``Driver``."""
+        """Start maintaining a connection to the peer at `address`. Implements ``Driver``."""
         self._peers.dial(address)
 
     # --- Status ---

@@ -92,7 +92,8 @@ class Driver(Protocol):
 
 
 class NodeCore:
-    """Connects a node's replicas to its log writer and its peer and client streams.
+    """Connects a node's replicas to its write-ahead log and to the network streams of its peers and
+    clients.
 
     It is created after the log and the state are open. ``now`` is monotonic time in seconds.
     """
@@ -302,7 +303,9 @@ class NodeCore:
         return self._ticks // every != self._checked_at // every
 
     def _run_periodic_checks(self, now: float) -> None:
-        """Check the disk space, the log, the peers and the cluster information sent to clients."""
+        """Check the disk space, the write-ahead log, the peers and the cluster information sent to
+        clients.
+        """
         self._check_disk()
         if self._is_due(SECOND_TICKS):
             self._check_addresses()

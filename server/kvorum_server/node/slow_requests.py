@@ -50,7 +50,7 @@ class SlowRequests:
 
 
 def stages(served: Served, now: float) -> dict[str, float]:
-    """Return the seconds that a request spent in each stage.
+    """Return the seconds that a request spent in each stage, such as queueing or the disk write.
 
     ``queue`` is the wait before processing, ``disk`` the leader's log write, ``peers`` the
     additional wait for a quorum, and ``apply`` the remainder. A read has only ``peers`` and

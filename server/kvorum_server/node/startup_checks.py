@@ -70,7 +70,9 @@ def check_restart(
 def moved_members(
     initial_cluster: InitialCluster | None, bootstrap: Bootstrap | None
 ) -> Mapping[str, str]:
-    """Return the members whose configured address differs from the bootstrap record."""
+    """Return the members whose address in `initial_cluster` differs from the one stored when the
+    cluster was created.
+    """
     if initial_cluster is None or bootstrap is None:
         return {}
     initial_addresses = {member.name: member.address for member in bootstrap.members}

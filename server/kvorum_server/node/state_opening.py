@@ -59,7 +59,8 @@ def is_state_damage(error: Exception) -> bool:
 def open_directory(
     config: Config, *, may_join: bool, moved: Callable[[StorageError, Path], None]
 ) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-    """Open the log, the engine and the ReplicaManager. Raise StorageError on failure.
+    """Open the write-ahead log, the storage engine and the ReplicaManager. Raise StorageError on
+    failure.
 
     See ``open_log`` for `may_join` and ``open_state`` for `moved`.
     """
@@ -96,7 +97,9 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the state. If the disk is full, delete a spare log segment and retry once."""
+    """Open the RocksDB state. If the disk is full, delete a preallocated, unused log file and retry
+    once.
+    """
     try:
         return open_state(config, opened.recovered, moved)
     except DiskTooFull:
@@ -112,7 +115,8 @@ def _new_identity() -> int:
 def open_state(
     config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the engine and the ReplicaManager, starting from an empty state if it is corrupt.
+    """Open the storage engine and the ReplicaManager. Start from an empty state if the stored one
+    is corrupt.
 
     `moved` receives the error and the quarantine path. Raise WalDamage if the state shows that the
     log is corrupt, or another StorageError if the state cannot be opened.
@@ -141,7 +145,9 @@ def open_state(
 
 
 def record_corruption(config: Config, error: StorageError) -> None:
-    """Record state corruption for the next start, if `error` indicates it."""
+    """If `error` means that the RocksDB state is corrupt, write a marker to the data directory so
+    that the next start detects it.
+    """
     if is_state_damage(error):
         # If the note cannot be written either, the original error is the one to report.
         with contextlib.suppress(OSError):

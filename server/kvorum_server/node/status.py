@@ -108,7 +108,9 @@ def plaintext_alarm(manager: "ReplicaManager", config: Config) -> str | None:
 
 
 def member_statuses(node: "Node") -> list[MemberStatus]:
-    """Return the status of all members in the catalog, followed by the expected nodes."""
+    """Return the status of all cluster members, followed by the nodes that an operator has added
+    but that have not joined yet.
+    """
     manager, round_trips, now = node.core.manager, node.round_trips(), node.now
     catalog = manager.directory.catalog
     if catalog is None:

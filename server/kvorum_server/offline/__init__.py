@@ -32,7 +32,9 @@ TOOLS = {
 
 
 class ToolError(Exception):
-    """The operation is not possible on this directory. The message gives reason and remedy."""
+    """An offline subcommand cannot run on this data directory. The message gives the reason and the
+    remedy.
+    """
 
 
 class ToolOptions(argparse.ArgumentParser):

@@ -63,7 +63,9 @@ class RestoredGroup:
 
 
 class BackupLoader:
-    """Loads a backup into a new engine, and sets each group's initial log index and revision."""
+    """Loads a backup into a new storage engine, and sets each group's initial log index and
+    revision.
+    """
 
     def __init__(
         self,
@@ -98,7 +100,9 @@ class BackupLoader:
         """The leases of each new group."""
 
     def run(self) -> int:
-        """Load and flush all rows, and return the number of items."""
+        """Load the whole backup into the storage engine and flush it. Return the number of
+        key-value items.
+        """
         try:
             with contextlib.closing(RocksEngine(self._path, Config())) as engine:
                 self._load(engine)

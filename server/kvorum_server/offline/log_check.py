@@ -59,7 +59,7 @@ class LogCheck:
 
     @property
     def used_segments(self) -> int:
-        """The number of segments that contain data."""
+        """The number of write-ahead log files that contain data."""
         return sum(1 for file in self.files if file.number <= self.reading.end.segment)
 
     def _recovered(self) -> dict[GroupId, RecoveredReplica]:

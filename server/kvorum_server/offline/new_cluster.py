@@ -383,7 +383,8 @@ def recovery(
 
 
 def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
-    """Return a copy of the old bootstrap record with a new cluster id.
+    """Return a copy of `old`, the record of a cluster's initial members and settings, with a new
+    cluster id.
 
     The lost members stay in the record. The catalog starts from it, and a replica that replays the
     log must reach the same catalog as a replica that has the rows.

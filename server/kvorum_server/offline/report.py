@@ -24,7 +24,7 @@ class Finding:
     message: str
 
     def line(self) -> str:
-        """Return the finding as one line of text.
+        """Return this report of a corruption as one line of text.
 
         >>> Finding("log/0000000000000001.wal", 640, "a write cannot be read").line()
         'log/0000000000000001.wal at byte 640: a write cannot be read'
@@ -34,14 +34,16 @@ class Finding:
 
 
 class Findings:
-    """The corruption found so far. All findings are counted, and ``FINDINGS_MAX`` are kept."""
+    """The corruption found so far. Every instance is counted, but only ``FINDINGS_MAX`` are
+    kept.
+    """
 
     def __init__(self) -> None:
         self.kept: list[Finding] = []
         self.count = 0
 
     def add(self, file: str, offset: int | None, message: str) -> None:
-        """Record a finding."""
+        """Record one instance of corruption."""
         self.count += 1
         if len(self.kept) < FINDINGS_MAX:
             self.kept.append(Finding(file, offset, message))
@@ -97,7 +99,9 @@ class DirectoryReport:
         return not self.findings.count
 
     def as_json(self) -> str:
-        """Return the report as JSON. ``findings`` has the kept findings; ``damage`` counts all."""
+        """Return the report as JSON. ``findings`` lists a limited number of the corruptions found,
+        and ``damage`` counts all of them.
+        """
         values = {
             "directory": self.directory,
             "clean": self.is_clean,

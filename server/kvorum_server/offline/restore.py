@@ -64,7 +64,7 @@ IDENTITY_BYTES = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restore:
-    """The parameters of a restore."""
+    """The parameters for restoring a backup file into a new data directory."""
 
     file: Path
     data: Path
@@ -99,11 +99,13 @@ class Restore:
         return digest.digest()
 
     def identity(self, name: str, checksum: bytes) -> int:
-        """Return the identity of the node `name` in the new cluster."""
+        """Return the numeric id of the node `name` in the restored cluster."""
         return int.from_bytes(self.derive(f"node {name}", checksum, IDENTITY_BYTES), "big") or 1
 
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
-        """Return the bootstrap record of the new cluster. Raise ConfigError for invalid options."""
+        """Return the record of the restored cluster's initial members and settings. Raise
+        ConfigError for invalid options.
+        """
         names = [name for name, _ in self.cluster.members]
         return make_bootstrap(
             cluster_id=self.derive("cluster", checksum, CLUSTER_ID_BYTES),
@@ -245,8 +247,9 @@ def _sync_directory(path: Path) -> None:
 def _write_log(
     path: Path, identity: int, bootstrap: Bootstrap, groups: dict[GroupId, RestoredGroup]
 ) -> None:
-    """Create the write-ahead log of a restored node in `path`. The log records the cluster's
-    `bootstrap` record, the node's replicas, and each one's restored data as an installed snapshot.
+    """Create the write-ahead log of a restored node in `path`. The log holds the cluster's initial
+    members and settings (`bootstrap`), the node's replicas, and each one's restored data as an
+    installed snapshot.
 
     Each snapshot is at an index that the old cluster never reached (see ``kv/group_view.py``). The
     catalog has no rows; as in any new cluster, it builds them from the bootstrap record.

@@ -87,11 +87,12 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
 
 
 class InvalidRow(Exception):
-    """A row is invalid. The message describes what was found."""
+    """A key-value pair in the storage engine is invalid. The message describes what was found."""
 
 
 class RowCheck:
-    """Verifies the rows of one replica. Afterwards, ``counts`` has the row count of each table.
+    """Verifies the key-value pairs (rows) that one replica has in the storage engine. Afterwards,
+    ``counts`` has the row count of each table.
 
     - The meta row refers to an entry in the log that is not older than the durable checkpoint.
     - A current row and the event that wrote it have the same bytes. A key's revisions are in order
@@ -136,7 +137,8 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Verify every row, and periodically call `advanced` with the number of rows verified.
+        """Verify every stored key-value pair of the replica, and periodically call `advanced` with
+        the number verified.
 
         Raise EngineDamage if the engine cannot read a row.
         """

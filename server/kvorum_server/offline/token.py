@@ -19,7 +19,7 @@ TOKEN_MS = 3_600_000
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the subcommand, which prints only the token."""
+    """Run ``kvorum-server token``, which prints only a login token with all permissions."""
     options = ToolOptions(
         "token",
         "Print a token with all permissions, valid for one hour. Restart the node, then run "

@@ -115,7 +115,8 @@ def verify(data: Path, progress: Progress) -> DirectoryReport:
 
 
 def show_entry(data: Path, group: GroupId, index: int) -> str:
-    """Return one decoded entry as text, with the checksum that ``recover --skip-entry`` needs.
+    """Return one decoded Raft log entry as text, with the checksum that ``recover --skip-entry``
+    needs.
 
     This works on the readable part of a corrupt log. Raise ConfigError if the log does not contain
     the entry, and otherwise the same errors as :func:`verify`.
@@ -138,7 +139,7 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
 
 @contextmanager
 def state_of(data: Path) -> Iterator[Engine]:
-    """Open the state of a stopped node read-only. Raise EngineDamage on failure.
+    """Open the RocksDB state of a stopped node read-only. Raise EngineDamage on failure.
 
     The engine is empty if there are no state files.
     """
@@ -286,7 +287,9 @@ def _group_progress(group: GroupId, progress: Progress) -> Callable[[int], None]
 
 
 def _report_engine_error(damage: EngineDamage, findings: Findings) -> None:
-    """Add a finding, with the file and block offset if RocksDB's message contains them."""
+    """Report a RocksDB error as corruption, with the file and block offset if its message contains
+    them.
+    """
     place = _PLACE.search(damage.reason)
     reason = damage.reason.replace(damage.directory, STATE_DIRECTORY).strip()
     if place is None:

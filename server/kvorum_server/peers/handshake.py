@@ -169,7 +169,9 @@ def validate_hello(
 
 
 def check_certificate(other: PeerHello, certified: str) -> None:
-    """Raise NotExpected if the peer has a certificate and its hello gives a different name."""
+    """Raise NotExpected if the peer has a certificate and its handshake message gives a different
+    name.
+    """
     if certified and other.name != certified:
         raise NotExpected(
             f"{other.name} has the certificate of {certified}; create its own certificate with "
@@ -277,7 +279,9 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
-    """Return the first option that the two nodes set to different values, or None."""
+    """Return the name of the first server option that the two nodes set to different values, or
+    None.
+    """
     return next(
         (
             option

@@ -67,7 +67,7 @@ class PeerConnections:
         return ""
 
     def close_revoked(self) -> None:
-        """Close the streams that this node has dialled if the peer's certificate is revoked."""
+        """Close the streams that this node has opened to peers whose certificates are revoked."""
         for transport in self._transports.values():
             if isinstance(transport, AnyStream) and self._dialler.is_revoked(
                 transport.names.serial

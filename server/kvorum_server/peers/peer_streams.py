@@ -63,7 +63,9 @@ class RejectedByPeer(Exception):
 
 
 class LocalPeer(Protocol):
-    """What ``PeerStreams`` needs from this node: handshake data, contacts and bootstrap."""
+    """The interface through which ``PeerStreams`` gets this node's handshake data and peer
+    addresses, and creates a new cluster.
+    """
 
     def introduction(self) -> LocalNode:
         """Return what this node reports about itself in a handshake and validates peers against."""
@@ -74,7 +76,8 @@ class LocalPeer(Protocol):
         ...
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return a new bootstrap record if this node must create the cluster now, or None.
+        """Return the record of a new cluster's initial members and settings if this node must
+        create the cluster now. Otherwise return None.
 
         `fresh` has the handshakes of the connected nodes that belong to no cluster yet. The record
         is returned only once.
@@ -251,7 +254,9 @@ class PeerStreams:
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
-        """Stop dialling `address` and report its last peer as lost."""
+        """Stop connecting to `address`, and report the peer `lost`, which was last seen there, as
+        disconnected.
+        """
         self._dialled.discard(address)
         self.report_lost(lost)
 
@@ -267,7 +272,7 @@ class PeerStreams:
         return is_ours and not self.is_connected(contact)
 
     def is_connected(self, contact: Contact) -> bool:
-        """Return whether there is a stream to `contact`."""
+        """Return whether there is a stream to the peer `contact`."""
         return contact.identity in self._streams
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
@@ -286,7 +291,7 @@ class PeerStreams:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
     def send_log_end(self) -> None:
-        """Send this node's last synced log position to all peers.
+        """Send the position up to which this node's write-ahead log is synced to all peers.
 
         The peers use it to detect that this node was restarted from an old copy of its data
         directory.
@@ -297,7 +302,8 @@ class PeerStreams:
             stream.put(frame, len(frame))
 
     def announce(self) -> None:
-        """Send the bootstrap record to all connected peers, now that it is durable.
+        """Send the record of the cluster's initial members and settings to all connected peers.
+        Call this once the record is durable.
 
         A node forwards the record only after storing it durably, so it cannot be created twice.
         """
@@ -599,7 +605,8 @@ class PeerStreams:
         return stream
 
     def _bootstrap_when_complete(self) -> None:
-        """Create the cluster once all initial nodes are connected, if this node is listed first.
+        """Create the cluster once all initial nodes are connected, if this node is listed first in
+        ``initial_cluster``.
 
         A hello without a live stream does not count, because that node may have stopped.
         """
@@ -623,9 +630,9 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Join the cluster described by `bootstrap`, a record received from a peer. Do nothing if
-        this node already has a cluster, is configured for another one, or is listed neither in the
-        record nor in `members`.
+        """Join the cluster whose initial members and settings a peer has sent in `bootstrap`. Do
+        nothing if this node already has a cluster, is configured for another one, or is listed
+        neither in `bootstrap` nor in `members`.
         """
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash

@@ -55,7 +55,8 @@ def make_bootstrap(
     users: BackupUsers | None = None,
     level: int = 0,
 ) -> Bootstrap:
-    """Return the bootstrap record for `members`, an ordered tuple of (name, address).
+    """Return the record of a new cluster's initial members and settings. `members` is an ordered
+    tuple of (name, address).
 
     A node that is not in `zones` or `weights` has no zone and a weight of 1. `users` come from the
     backup that the cluster is restored from, if any. `level` is the initial feature level. The
@@ -98,7 +99,8 @@ def make_bootstrap(
 
 
 def common_level(hellos: Iterable[PeerHello]) -> int:
-    """Return the highest feature level that all initial nodes support and allow.
+    """Return the highest feature level (version of the replicated formats) that all initial nodes
+    support and allow.
 
     >>> common_level([PeerHello(supported_level=5), PeerHello(supported_level=4)])
     4
@@ -111,7 +113,8 @@ def common_level(hellos: Iterable[PeerHello]) -> int:
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
-    """Return `config` with the ``CLUSTER_SETTINGS`` from the bootstrap record.
+    """Return `config` with its cluster-wide options (``CLUSTER_SETTINGS``) set to the values in
+    `bootstrap`, which were fixed when the cluster was created.
 
     Replicas that apply an entry under different limits would diverge, so the values of the
     bootstrapping node override each node's own. A setting that is missing from the record has its
@@ -158,7 +161,8 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
 
 
 def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | None:
-    """Return why a bootstrap record received from a peer is invalid, or None.
+    """Return why `bootstrap` is invalid, or None. It is the record of the cluster's initial members
+    and settings, as received from a peer.
 
     >>> bootstrap_error(Bootstrap(partitions=1, replicas=2), ["raft"])
     'it has an invalid combination of 0 nodes, 2 replicas and 1 partitions'

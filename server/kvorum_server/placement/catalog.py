@@ -71,7 +71,9 @@ _USER_COMMANDS = frozenset(
 
 
 class CatalogMachine:
-    """The replicated state machine of the catalog (group 0): members, placement and accounts."""
+    """The replicated state machine of the catalog (group 0), which holds the cluster's members,
+    replica assignments and user accounts.
+    """
 
     def __init__(
         self,
@@ -84,8 +86,8 @@ class CatalogMachine:
         auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """Load the catalog from the stored rows whose keys have the prefix number `space`. If there
-        are none, create the initial catalog from the cluster's `bootstrap` record.
+        """Load the cluster's metadata from the storage keys with the prefix number `space`. If
+        there are none, create it from `bootstrap`, the cluster's initial members and settings.
 
         `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
         why auth cannot be enabled; both return None if there is no obstacle. They are called only
@@ -126,20 +128,22 @@ class CatalogMachine:
         """Whether the token signing key must be replaced to invalidate an old password's tokens."""
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return an empty list: no command has to wait, because the catalog has no locks."""
+        """Return an empty list: no command has to wait, because the catalog (the metadata group)
+        has no locks.
+        """
         return []
 
     def lease_keys(self, _: int) -> int:
-        """Return 0, because the catalog has no leases."""
+        """Return 0, because the catalog (the metadata group) has no leases."""
         return 0
 
     def keys_of_lease(self, _: int) -> Iterable[bytes]:
-        """Return no keys, because the catalog has no leases."""
+        """Return no keys, because the catalog (the metadata group) has no leases."""
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate the command `submission` before it is appended to the replicated log. Return the
-        error to reject it with, or None to accept it.
+        """Validate the client command `submission` before it is appended to the replicated log.
+        Return the error to reject it with, or None to accept it.
 
         Rejects non-catalog commands, oversized requests and removals that would lose a quorum.
         """
@@ -229,7 +233,7 @@ class CatalogMachine:
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
-        """Apply the next entry and return one encoded Result per submission."""
+        """Apply the next log entry, and return one encoded Result for each command in it."""
         assert entry.index == self._meta.index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._meta.stamp, "log time must not decrease"
         results: list[bytes] = []
@@ -316,7 +320,8 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """Write the rows that differ between `before` and `after`, and delete the removed ones.
+        """Write the stored key-value pairs that differ between `before` and `after`, and delete the
+        removed ones.
 
         Messages are compared with ``is``, because there may be thousands.
         """
@@ -361,7 +366,9 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """Update a member's name, address, zone, weight and supported level as it reports them."""
+        """Update a member's name, address, zone, weight and highest supported feature level (format
+        version) to the values that it reports in `described`.
+        """
         member = self.roster.members.get(described.identity)
         if member is None:
             raise CatalogRejection(
@@ -381,7 +388,8 @@ class CatalogMachine:
         member.weight = described.weight
 
     def _raise_level(self, command: RaiseLevel) -> Error | None:
-        """Raise the cluster's feature level if every member supports it; otherwise return an error.
+        """Raise the cluster's feature level (the version of the replicated formats) if every member
+        supports the new one. Otherwise return an error.
 
         A request for a level that is already reached changes nothing.
 
@@ -402,7 +410,9 @@ class CatalogMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Return the members and the feature level, or the users and roles."""
+        """Return the members and the feature level (format version), or the users and roles, as the
+        query requests.
+        """
         result = Result()
         if query.HasField("users"):
             result.users.enabled = self.accounts.enabled
@@ -436,12 +446,14 @@ class CatalogMachine:
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
-        """Return the desired placement of the replicas of `group`."""
+        """Return the nodes that should hold the replicas of `group`."""
         return self.roster.placements[group]
 
     @property
     def level(self) -> int:
-        """The feature level at which leaders propose entries."""
+        """The cluster's feature level: the version of the replicated formats that leaders use in
+        new log entries.
+        """
         return self._level
 
     # --- Maintenance ---
@@ -460,15 +472,21 @@ class CatalogMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return no requests, because the catalog takes no part in transactions."""
+        """Return no requests to other groups, because the catalog (the metadata group) takes no
+        part in transactions.
+        """
         return ()
 
     def collect_garbage(self) -> bool:
-        """Return False, because the catalog has no obsolete rows."""
+        """Return False, because the catalog (the metadata group) keeps no old versions to
+        delete.
+        """
         return False
 
     def status(self) -> MachineStatus:
-        """Return the catalog's status. It has no revisions, sessions or leases."""
+        """Return the status of the catalog (the metadata group). It has no revisions, sessions or
+        leases.
+        """
         return MachineStatus(
             applied_index=self._meta.index,
             applied_term=self._meta.term,
@@ -480,7 +498,7 @@ class CatalogMachine:
         )
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the in-memory catalog differs from the stored rows."""
+        """Raise AssertionError if the cluster's metadata in memory differs from that in storage."""
         meta, level, roster, accounts = self._load()
         assert meta == self._meta, "the meta row is stale"
         assert level == self._level, "the level differs from its row"
@@ -497,7 +515,9 @@ class CatalogMachine:
         return table_prefix(self._space, table) + suffix
 
     def _rows(self, roster: Roster) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the (key, value) storage rows that encode all tables of `roster`."""
+        """Yield the (key, value) pairs that store `roster`, the cluster's member list and replica
+        assignments.
+        """
         tables: list[tuple[Table, list[tuple[bytes, Message]]]] = [
             (Table.MEMBER, [(_IDENTITY.pack(i), m) for i, m in roster.members.items()]),
             (Table.EXPECTED_MEMBER, [(n.encode(), e) for n, e in roster.expected.items()]),
@@ -510,7 +530,9 @@ class CatalogMachine:
                 yield self._key(table, suffix), message.SerializeToString(deterministic=True)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Write the rows that differ between `before` and `after`, and delete the removed ones."""
+        """Write the stored key-value pairs that differ between `before` and `after`, and delete the
+        removed ones.
+        """
         for key in before.keys() - after.keys():
             self._overlay.delete(key)
         for key, row in after.items():
@@ -518,7 +540,7 @@ class CatalogMachine:
                 self._overlay.put(key, row)
 
     def _load(self) -> tuple[MetaRow, int, Roster, AccountTable]:
-        """Load the catalog's state from the rows."""
+        """Load the cluster's metadata (members, replica placement, accounts) from storage."""
         row = self._overlay.get(self._meta_key)
         assert row is not None, "the meta row is missing"
         meta = MetaRow.decode(self._space, row)

@@ -70,7 +70,8 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """Return the next placement commands, keeping at most `moves_max` groups in migration.
+    """Return the next commands that move replicas towards the nodes in `targets`. At most
+    `moves_max` groups are moving at a time.
 
     Groups that must leave a node come first. A moving group is not changed again unless one of its
     target nodes has become unusable. A group without a connected quorum is skipped and does not
@@ -116,7 +117,9 @@ def next_changes(
 
 
 def _partitions(roster: Roster) -> list[Placement]:
-    """Return the placements of all groups except the catalog, in group order."""
+    """Return the replica assignment of each data partition, ordered by group id. The metadata group
+    is omitted.
+    """
     return [place for group, place in sorted(roster.placements.items()) if group != CATALOG_GROUP]
 
 

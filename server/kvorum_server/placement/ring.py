@@ -56,7 +56,9 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """Return the clockwise hash ring distance from `token` to `node`, divided by its weight."""
+    """Return the clockwise distance on the hash ring from the position `token` to `node`, divided
+    by the node's weight.
+    """
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
     return (point - token) % TOKENS / node.weight

@@ -40,7 +40,8 @@ VOTERS_MAX = 7
 
 @dataclass(slots=True)
 class Roster:
-    """The membership tables. A method either changes them or raises CatalogRejection.
+    """The cluster's member list and replica assignments. A method either changes them or raises
+    CatalogRejection.
 
     A node passes through these states, with one command per step:
 
@@ -61,7 +62,9 @@ class Roster:
 
     @classmethod
     def from_bootstrap(cls, bootstrap: Bootstrap) -> "Roster":
-        """Return the initial tables for the cluster's bootstrap record."""
+        """Return the initial member list and replica assignments of the cluster that `bootstrap`
+        describes.
+        """
         roster = cls()
         for number, initial in enumerate(bootstrap.members, 1):
             roster.members[initial.identity] = MemberInfo(
@@ -414,7 +417,9 @@ class Roster:
         )
 
     def _fill_catalog(self, version: int) -> None:
-        """Promote the catalog's oldest eligible non-voting replicas until it has five voters."""
+        """Promote the oldest eligible non-voting replicas of the catalog (the metadata group) until
+        it has five voters.
+        """
         catalog = self.placements[CATALOG_GROUP]
         vacancies = CATALOG_VOTERS_MAX - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
@@ -427,7 +432,7 @@ class Roster:
     # --- Invariants ---
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the tables are inconsistent."""
+        """Raise AssertionError if the member list and the replica assignments are inconsistent."""
         names = [member.name for member in self._staying()]
         assert len(set(names)) == len(names), "member names must be unique"
         assert not set(self.members) & set(self.removed), "a removed node is a member"
@@ -439,7 +444,9 @@ class Roster:
 
 
 def _unseat(placement: Placement, identity: NodeId, version: int) -> None:
-    """Remove the replica on the node `identity` from `placement`, if there is one."""
+    """Remove the node `identity` from `placement`, the list of nodes that should hold a replica of
+    one group. Do nothing if it is not listed.
+    """
     seats = [seat for seat in placement.seats if seat.identity != identity]
     if len(seats) < len(placement.seats):
         del placement.seats[:]

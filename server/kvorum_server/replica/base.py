@@ -74,7 +74,9 @@ class ReplicaBase:
 
     @property
     def log_time(self) -> int:
-        """The group's log time in milliseconds: the clock by which leases and sessions expire."""
+        """The current time on the Raft group's clock, in milliseconds. The leader writes this time
+        into log entries, and leases and sessions expire by it.
+        """
         return self.consensus.log_time
 
     @property
@@ -100,7 +102,9 @@ class ReplicaBase:
     # --- Log and state ---
 
     def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRejection:
-        """Append an entry stamped with the group's log time, if this replica is the leader."""
+        """Append a log entry if this replica is the leader. The entry's timestamp is the current
+        time on the Raft group's clock.
+        """
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
@@ -171,5 +175,7 @@ class ReplicaBase:
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return a record of the state change `name` of this replica, for the operator log."""
+        """Return a record of this replica's state change `name`, such as "replica removed", for the
+        server's log output.
+        """
         return Transition(name, self.group, self.replica, details)

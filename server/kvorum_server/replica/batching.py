@@ -132,7 +132,7 @@ def admit(
     from_node: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
-    """Parse and validate an encoded CommandBatch that has one id per submission.
+    """Parse and validate `commands`, an encoded CommandBatch. `ids` has one id for each command.
 
     Args:
         disk_full_reason: If set, only ``FREEING_COMMANDS`` are accepted.
@@ -191,9 +191,9 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set the ``must_yield`` flag on some of `submissions`, and return all of them as an encoded
-    batch. `positions` holds the indexes of the commands to flag. A flagged command fails with
-    LOCKED, because an earlier request is waiting for its keys.
+    """Set the ``must_yield`` flag on some of the client commands `submissions`, and return all of
+    them as an encoded batch. `positions` holds the indexes of the commands to flag. A flagged
+    command fails with LOCKED, because an earlier request is waiting for its keys.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.
@@ -205,7 +205,7 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
     """Return a mapping from index to an encoded LOCKED error, for each index in `positions` at
-    which `submissions` has a transaction's Prepare command.
+    which the command list `submissions` has a transaction's Prepare command.
 
     Below feature level 5, no other command can be made to wait for a queued transaction.
     """
@@ -285,7 +285,7 @@ def _without(
 
 
 class Batcher:
-    """Packs admitted commands into as few log entries as the limits allow.
+    """Packs validated client commands into as few Raft log entries as the per-entry limits allow.
 
     An entry is applied in one step on every replica, which delays heartbeats. Entries are therefore
     limited by *weight* as well as size: a command that may touch a thousand keys counts as a
@@ -300,7 +300,7 @@ class Batcher:
         self.batches: list[Batch] = []
 
     def add(self, connection: int, admitted: Admitted) -> None:
-        """Append admitted commands to the queue."""
+        """Queue the validated commands `admitted` of the client `connection` for a log entry."""
         if not admitted.submissions:
             return
         submissions = admitted.submissions
