@@ -306,6 +306,24 @@ async def test_busy_watch_advances_the_position_of_a_quiet_relayed_partition(
             await eventually(has_advanced, "the relayed partition has advanced")
 
 
+async def test_relayed_watch_continues_when_its_partition_moves_to_the_node(tmp_path: Path) -> None:
+    options = ["--partitions", "2", "--replicas", "1", "--watch-progress-interval-ms", "1000"]
+    async with running_cluster(tmp_path, 2, options=options) as cluster, cluster.client() as kv:
+        _, relayed = await tags_by_node(cluster)
+        async with connect(cluster.nodes[0].address) as channel:
+            watch = await start_watch(channel, api.WatchRequest(key=relayed))
+            await kv.put(relayed, "before")
+            await read_changes(watch, 1)
+            await kv.drain_member(cluster.nodes[1].name)
+
+            async def has_moved() -> bool:
+                return len((await cluster.status(cluster.nodes[1])).groups) == 1  # the catalog
+
+            await eventually(has_moved, "the second node holds no partition")
+            await kv.put(relayed, "after")
+            assert [change.item.value for change in await read_changes(watch, 1)] == [b"after"]
+
+
 async def test_scans_of_an_unavailable_partition_do_not_delay_other_scans(tmp_path: Path) -> None:
     options = ["--partitions", "2", "--replicas", "1"]
     async with running_cluster(tmp_path, 2, options=options) as cluster:

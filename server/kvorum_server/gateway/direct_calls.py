@@ -412,6 +412,10 @@ class WriteCall(DirectCall):
         assert self._caller is not None
         command.uncertain = error.code == wire.UNCERTAIN
         try:
+            if command.session is None:
+                # Without a session the client counted as idle, and may have been replaced.
+                self._caller = self._requester.caller()
+                command.route = self._caller.dispatcher.route(command.route.group)
             self._caller.submit(command)
         except KvorumError as failure:
             if command.uncertain:

@@ -98,7 +98,7 @@ class Gateway:
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
         node.watches.revalidate_subscribers = self._check_credentials
-        streams = Streams(node.watches, node.config)
+        streams = Streams(node.watches, node.manager, node.config)
         handlers: dict[str, Callable[..., CallHandler]] = {
             "Get": GetCall,
             **{name: partial(WriteCall, method) for name, method in WRITE_METHODS.items()},

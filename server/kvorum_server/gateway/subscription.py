@@ -220,6 +220,15 @@ class Subscription:
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 
+    def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
+        """Stop watching through other nodes once this node has a current replica of the partition.
+
+        `is_current` receives a partition's group number. The other nodes may have lost theirs.
+        """
+        if any(is_current(position.group) for position in self._relays):
+            self.detach()
+            self.attach()
+
     def check_relays(self, silence_seconds_max: float) -> None:
         """Check the partitions that are watched through other nodes. Raise TooStale if one has sent
         nothing for `silence_seconds_max` plus a grace period. The client can then resume the watch

@@ -44,11 +44,14 @@ class WatchCall:
         """Receives the size of the batch that did not fit, or the error that ends the watch."""
         self._is_quiet = False
 
-    async def run(self, progress_seconds: float, silence_seconds_max: float) -> None:
+    async def run(
+        self, progress_seconds: float, silence_seconds_max: float, is_current: Callable[[int], bool]
+    ) -> None:
         """Send watch events to the client until the call is cancelled. While there are no events,
         send a progress notification about every `progress_seconds`.
 
-        Raise the KvorumError that ends the watch.
+        `is_current` returns whether this node has a current replica of a partition. Raise the
+        KvorumError that ends the watch.
         """
         self._call.send(self._resume())
         while True:
@@ -56,8 +59,9 @@ class WatchCall:
             self._subscription.attach()
             try:
                 while not self._detached.done():
-                    self._subscription.check_relays(silence_seconds_max)
                     self._subscription.refresh_positions()
+                    self._subscription.prefer_local_replicas(is_current)
+                    self._subscription.check_relays(silence_seconds_max)
                     self._send_progress_if_quiet()
                     await asyncio.wait((self._detached,), timeout=progress_seconds / 2)
             finally:
