@@ -56,7 +56,9 @@ class InitialCluster:
 
     @property
     def text(self) -> str:
-        """The members as ``name=address,...``. It must be equal on all nodes of a new cluster."""
+        """The member list as the string ``name=address,...``. All nodes of a new cluster must have
+        the same string.
+        """
         return ",".join(f"{name}={address}" for name, address in self.members)
 
     @property
@@ -73,7 +75,7 @@ class InitialCluster:
 
     @property
     def addresses(self) -> Mapping[str, str]:
-        """Address of each name."""
+        """A mapping from each member's node name to its address."""
         return dict(self.members)
 
 
@@ -119,7 +121,8 @@ def check_name(name: str) -> None:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return the host (without brackets) and port. Raise :class:`ConfigError` if invalid.
+    """Split `address` into its host (without IPv6 brackets) and port. Raise :class:`ConfigError` if
+    it is not a valid ``host:port``.
 
     >>> split_address("localhost:7400"), split_address("[fe80::1]:7400")
     (('localhost', 7400), ('fe80::1', 7400))

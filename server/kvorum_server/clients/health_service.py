@@ -30,7 +30,9 @@ class HealthService:
             self._notify()
 
     def stop(self) -> None:
-        """Report NOT_SERVING permanently, and end the watches after they have sent it."""
+        """Set the health status to NOT_SERVING permanently. Each open ``Watch`` call sends this
+        status and then ends.
+        """
         self._is_serving, self._is_stopping = False, True
         self._notify()
 
@@ -45,7 +47,9 @@ class HealthService:
         return bytes(response.SerializeToString())
 
     async def check(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handle ``Check``."""
+        """Return the health status of the requested service (``Health.Check``). Fail the call with
+        NOT_FOUND if the service is unknown.
+        """
         service = await _service_in(request, context)
         if service not in self._services:
             await context.abort(
@@ -54,14 +58,18 @@ class HealthService:
         return self._response(service)
 
     async def list(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handle ``List``. Older releases of grpcio-health-checking lack its response type."""
+        """Return the health status of every service (``Health.List``). The response is encoded by
+        hand, because older releases of grpcio-health-checking lack its message type.
+        """
         return b"".join(
             _first_field(_first_field(name.encode()) + b"\x12\x02" + self._response(name))
             for name in self._services
         )
 
     async def watch(self, request: bytes, context: ServicerContext) -> None:
-        """Handle ``Watch``."""
+        """Stream the health status of the requested service, first now and then on each change,
+        until the node stops (``Health.Watch``).
+        """
         service, sent = await _service_in(request, context), None
         while True:
             changed, is_last = self._changed, self._is_stopping

@@ -38,7 +38,9 @@ class InFlight:
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """Subtract `requests` from the request count, and reduce the byte count in proportion."""
+        """Stop counting `requests` answered requests. Reduce the total size by their
+        average share.
+        """
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
         self.requests -= requests
@@ -64,7 +66,9 @@ class FairShareLimiter:
     def take(
         self, connection: Connection, requests: int, size_bytes: int, *, urgent: bool = False
     ) -> bool:
-        """Count new requests of `connection` as in flight, or return False if over the limit."""
+        """Count new requests of `connection` as in flight, and return True. If the limit on
+        requests in flight does not allow them, count nothing and return False.
+        """
         has_capacity = self._has_urgent_capacity if urgent else self._has_capacity
         if not has_capacity(connection, requests, size_bytes):
             return False
@@ -132,9 +136,8 @@ class FairShareLimiter:
             self._rejected = InFlight()
 
     def reject(self, requests: int, size_bytes: int) -> int:
-        """Record that requests were rejected because of overload. Return how many milliseconds
-        their client should wait before it retries. `requests` is their number and `size_bytes`
-        their total size.
+        """Record that the node rejected `requests` requests, of `size_bytes` bytes in total,
+        because of overload. Return how many milliseconds the client should wait before it retries.
         """
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes

@@ -70,7 +70,9 @@ class Logins:
         self._dummy_hash: PasswordHash | None = None
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handle ``Auth.Login``."""
+        """Verify the user name and password in `request`, and return an auth token with its
+        lifetime (``Auth.Login``).
+        """
         try:
             parsed = LoginRequest.FromString(request)
         except DecodeError:
@@ -84,7 +86,9 @@ class Logins:
         return LoginResponse(token=token, seconds=TOKEN_SECONDS).SerializeToString()
 
     async def who_am_i(self, request: bytes, context: ServicerContext) -> bytes:
-        """Handle ``Auth.WhoAmI``."""
+        """Return the caller's user name, roles and authentication method, and whether auth is
+        enabled (``Auth.WhoAmI``).
+        """
         try:
             parsed = WhoAmIRequest.FromString(request)
         except DecodeError:
@@ -103,7 +107,10 @@ class Logins:
         return response.SerializeToString()
 
     def _user_of(self, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the caller's user and how it was proved. Raise LoginRejected for a bad token."""
+        """Return the caller's user name and authentication method ("token", "password" or
+        "certificate"). Both are empty for an anonymous caller. Raise LoginRejected if the caller's
+        credentials are invalid or cannot be checked.
+        """
         identity = self._access.identify(caller.names.user, caller.token)
         if isinstance(identity, Error) and not caller.token:
             return "", ""
@@ -137,7 +144,8 @@ class Logins:
         return (name, "certificate") if is_proved else ("", "")
 
     def issue(self, identity: Identity) -> str:
-        """Return a token for a verified user. Raise LoginRejected if there is no signing key.
+        """Return a signed auth token for the user `identity`, who is already authenticated. Raise
+        LoginRejected if this node has no key for signing tokens.
 
         The key is checked again here because it may have been replaced during the password check,
         for example after a cluster recovery.
@@ -156,7 +164,10 @@ class Logins:
         )
 
     async def check(self, name: str, password: str, caller: RemoteCaller) -> Identity:
-        """Verify a password, audit the attempt, and return the user. Raise LoginRejected."""
+        """Verify the `password` of the user `name`, record the attempt in the audit log, and return
+        the user's identity. Raise LoginRejected if the password is wrong or a login is not possible
+        now.
+        """
         try:
             identity = await self._check(name, password, caller)
         except LoginRejected as rejection:
@@ -196,7 +207,8 @@ class Logins:
             )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
-        """Return the user who has this password. Raise LoginRejected.
+        """Check that `password` belongs to the user `name`, and return that user's identity. Raise
+        LoginRejected if the name or password is wrong, or if there are too many login attempts.
 
         The attempts of one source are decided in order, and the delay is checked before the cache.
         Otherwise a guess that matches a cached password would bypass the delay.

@@ -27,7 +27,9 @@ class ReflectionService:
         self._servicer: Any = ReflectionServicer([*services, *SERVICES])
 
     async def serve(self, context: ServicerContext) -> None:
-        """Handle ``ServerReflectionInfo``."""
+        """Answer each request of a gRPC reflection stream (``ServerReflectionInfo``) with the
+        requested service names or protobuf descriptors.
+        """
         while isinstance(message := await context.read(), bytes):
             if len(message) > REQUEST_BYTES_MAX:
                 reason = f"a reflection request has at most {REQUEST_BYTES_MAX} bytes"
@@ -44,7 +46,9 @@ class ReflectionService:
 
 
 def _register_v1() -> None:
-    """Add the schema of v1, which grpcio-reflection lacks, so that it can be described too."""
+    """Register the protobuf schema of ``grpc.reflection.v1``, so that clients can query it through
+    reflection. The grpcio-reflection package includes only v1alpha.
+    """
     pool = descriptor_pool.Default()
     try:
         pool.FindServiceByName(SERVICES[0])

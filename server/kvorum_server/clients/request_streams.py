@@ -64,12 +64,16 @@ class RequestStream(ClientStream[Reply]):
         self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
 
     def receive_end(self) -> None:
-        """Handle a half-close. The stream stays open until all pending replies are queued."""
+        """Record that the client has finished sending (a half-close). The stream closes once the
+        replies to all its requests have been queued.
+        """
         self._is_half_closed = True
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queue a reply, and close the stream if its queue of unsent replies exceeds its limit."""
+        """Queue `reply` for the client. Close the stream if its unsent replies exceed
+        ``bytes_max``.
+        """
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
             self.is_cut_off = True
@@ -220,7 +224,8 @@ class RequestStreams:
         each_bytes: int,
     ) -> None:
         """Pass a client's commands (`proposals`) and queries (`inquiries`) to this node for
-        processing. Reply with BUSY if the node is overloaded. Raise BadFrame if they are malformed.
+        processing. Reply with BUSY if the node is overloaded. Raise BadFrame if a batch has missing
+        or surplus request ids.
         """
         number, identity = stream.number, stream.identity
         for proposal in proposals:

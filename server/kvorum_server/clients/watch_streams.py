@@ -45,7 +45,8 @@ class WatchStream(ClientStream[Watched]):
 
     def receive(self, data: bytes) -> None:
         """Decode the client's frame `data`, and pass its watch requests to this node as a
-        WatchesRequested event. Raise BadFrame or TooManyStreams.
+        WatchesRequested event. Raise BadFrame if the frame is invalid, or TooManyStreams if a new
+        stream exceeds a connection limit.
         """
         check_size(data)
         try:
@@ -72,7 +73,9 @@ class WatchStream(ClientStream[Watched]):
         )
 
     def receive_end(self) -> None:
-        """Ignore a half-close, which ``grpcurl`` sends immediately. The watches continue."""
+        """Do nothing when the client finishes sending (a half-close), so that its watches continue.
+        ``grpcurl`` half-closes right after its request.
+        """
 
     def frames(self) -> Iterator[bytes]:
         """Return the queued watch events as encoded frames. If the cluster information has changed

@@ -382,11 +382,15 @@ class ConsensusCore:
     # --- Output ---
 
     def has_ready(self) -> bool:
-        """Return whether ``ready()`` has any output."""
+        """Return whether this replica has pending output for ``ready()`` to return, such as
+        messages to send or entries to write or apply.
+        """
         return bool(self.output.messages) or self.has_more_than_messages()
 
     def has_more_than_messages(self) -> bool:
-        """Return whether ``ready()`` has output other than ``Ready.messages``."""
+        """Return whether this replica has pending output, such as entries to write or apply.
+        Messages that can be sent immediately (``Ready.messages``) do not count.
+        """
         output = self.output
         return bool(
             output.messages_after_append

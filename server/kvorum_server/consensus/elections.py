@@ -132,7 +132,8 @@ class Voter:
         return self.elections.may_lead(log, request)
 
     def _yields_to(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether to abandon this replica's pre-vote in favor of `source`.
+        """Return whether this replica should abandon its own pre-vote for the competing candidate
+        `source`. The more up-to-date log wins, and the higher replica id breaks a tie.
 
         This avoids split votes, because all followers of a crashed leader lose their connections
         and campaign at almost the same time.
@@ -145,8 +146,8 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether this replica should restart its pre-vote. `request` comes from a competing
-        candidate, which may now grant that pre-vote.
+        """Return whether this replica should restart its pre-vote after receiving `request` from a
+        competing candidate. That candidate has now lost the leader too, so it may grant its vote.
 
         The sender lost the leader later than this replica did, and cannot win itself. It rejected
         the first pre-vote because it still had a live leader, so without a restart both would wait
@@ -162,8 +163,8 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should campaign although it has lost its state machine. As
-        the leader, it could send its log to the candidate `source`.
+        """Return whether this replica should campaign although its state machine's data is lost.
+        Becoming the leader would let it send the candidate `source` the log entries that it lacks.
 
         That is the case if `source` is a voter that cannot win because its log is behind, and this
         log still has the entries that it lacks.

@@ -185,7 +185,9 @@ class Leader:
     def propose(
         self, kind: EntryKind, stamp: int, level: int, payload: bytes
     ) -> Entry | ProposeRejection:
-        """Append an entry, unless a transfer is in progress or too much is uncommitted."""
+        """Append an entry to the leader's log and return it. Return a ProposeRejection instead
+        during a leader transfer or a rebuild of the state machine, or if the log is full.
+        """
         if self.transferee is not None or self.core.rebuilding:
             return ProposeRejection.TRANSFERRING
         config = self.core.config
@@ -253,7 +255,9 @@ class Leader:
     # --- Output ---
 
     def has_work(self) -> bool:
-        """Return whether ``flush`` would send anything."""
+        """Return whether the leader has anything to send now: log entries, a newer commit index, or
+        heartbeats that confirm leadership for queued reads.
+        """
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
         if next(self._uninformed(), None) is not None:

@@ -253,7 +253,9 @@ class Log:
     # --- Compaction and snapshots ---
 
     def cut(self, index: int) -> None:
-        """Compact the log up to the durable `index`. Do nothing if it is already compacted."""
+        """Drop the entries up to `index`, which must be durable. Do nothing if they were already
+        dropped.
+        """
         if index <= self.start_index:
             return
         assert index <= self.durable, "only durable entries can be compacted"

@@ -53,14 +53,14 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the commit index to put in vote requests, which is `commit` unchanged. Voters use
-        it to determine which entries the candidate may lack.
+        """Return `commit`, the candidate's commit index, for inclusion in its vote requests.
+        Multi-Paxos voters use it to determine which entries the candidate may lack.
         """
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether to accept the candidate that sent `request`: the voter's `log` must still
-        contain every entry that the candidate may have to fetch from it.
+        """Return whether a voter with `log` may vote for the candidate that sent `request`. The log
+        must still contain every entry that the candidate may have to fetch after winning.
 
         If the voter has compacted such entries, the candidate needs a snapshot and is rejected. A
         candidate that Raft would accept is always accepted.

@@ -67,7 +67,9 @@ class Progress:
     """Whether the follower has lost its state; None if it has not reported in this term."""
 
     def may_send(self, inflight_max: int) -> bool:
-        """Return whether another request may be sent now."""
+        """Return whether the leader may send this follower another append request now. During
+        normal replication, up to `inflight_max` requests may be unanswered.
+        """
         match self.state:
             case ProgressState.PROBE:
                 return not self.probing
@@ -125,15 +127,17 @@ class Progress:
             self.become_probe(max(self.matched, min(refused_index - 1, agreement)) + 1)
 
     def become_probe(self, next_index: int) -> None:
-        """Switch to the PROBE state, in which the leader searches for the end of the follower's
-        matching log. `next_index` is the first entry to try sending.
+        """Switch to the PROBE state, in which the leader sends one append request at a time to find
+        where the follower's log matches its own. `next_index` is the first entry to try.
         """
         assert next_index > self.matched, "next_index must be greater than matched"
         self._become(ProgressState.PROBE)
         self.next_index = next_index
 
     def become_snapshot(self) -> None:
-        """Switch to SNAPSHOT, because the follower needs compacted entries."""
+        """Record that the follower needs a snapshot, because the leader has compacted the entries
+        that it lacks. No append requests are sent in this state.
+        """
         assert self.state is not ProgressState.SNAPSHOT, "one snapshot at a time"
         self._become(ProgressState.SNAPSHOT)
 

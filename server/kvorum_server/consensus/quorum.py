@@ -14,7 +14,7 @@ from kvorum_server.types import Configuration, ReplicaId
 
 
 class ElectionOutcome(enum.Enum):
-    """The state of an election."""
+    """Whether a candidate has won or lost an election, or the result is still open."""
 
     OPEN = "open"
     WON = "won"

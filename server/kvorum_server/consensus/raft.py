@@ -33,9 +33,13 @@ class Raft:
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a granted vote. It has no log position, as the voter has compared the logs."""
+        """Return a response that grants the vote for `term`. It omits the voter's last log index
+        and term, which a Raft candidate does not need.
+        """
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Become the leader immediately."""
+        """Make the replica `core` the leader as soon as it wins the election. A Raft winner has no
+        log entries to fetch first.
+        """
         core.become_leader()

@@ -73,7 +73,8 @@ class DnsResponder:
         self._zones = {zone: Records(zone, self._seen) for zone in map(dns.name.from_text, zones)}
 
     def answer(self, query: bytes, view: ZoneView | None, *, over_tcp: bool = False) -> bytes:
-        """Return the response to `query`. `view` is None if the cluster's state is unknown.
+        """Return the encoded response to the DNS `query`. `view` holds the cluster's members and
+        leader, or is None if they are unknown.
 
         A UDP response is limited to UDP_BYTES_MAX and to the size that the client advertises; the
         client must use TCP for more. Raise MalformedQuery for an invalid query.
@@ -119,7 +120,8 @@ class DnsResponder:
         )
 
     def _rotate(self, records: Records, name: Name, kind: RdataType) -> Sequence[bytes]:
-        """Return the records in round-robin order, because many programs use only the first.
+        """Return the DNS records of `name` with type `kind`, starting at the next record on each
+        call (round-robin). Many programs use only the first record.
 
         Each record set has its own counter. Programs query A and AAAA in pairs, so a shared counter
         would skip every second node.

@@ -88,7 +88,9 @@ class Records:
         """The SOA record for negative responses, which sets their cache time."""
 
     def name(self, text: str) -> Name:
-        """Return the name `text` within the zone. Raise DNSException if it is invalid."""
+        """Return the full DNS name for `text`, which is relative to the zone. Raise DNSException if
+        `text` is not a valid DNS name.
+        """
         return dns.name.from_text(text, self._zone)
 
     def exists(self, name: Name) -> bool:
@@ -135,7 +137,9 @@ class Records:
             return None
 
     def _add(self, name: Name, kind: RdataType, text: str) -> bytes:
-        """Add a record to `name` and return its encoding."""
+        """Add a DNS record of type `kind` for `name`, and return the encoded record. `text` is the
+        record's data in zone file syntax.
+        """
         record = encode_record(kind, text)
         present = self._by_name[name].setdefault(kind, [])
         if record not in present:

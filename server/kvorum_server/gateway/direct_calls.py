@@ -84,8 +84,8 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the object that sends this user's requests to the cluster. Raise ClientClosed if
-        the gateway's internal clients have been closed.
+        """Return the client library's request sender for this user. Raise ClientClosed if the node
+        is stopping and the user has no open client.
         """
         return self.clients.get(self._key, self.identity).caller
 
@@ -116,8 +116,8 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Send this call's request to the cluster through `caller`, the user's client library
-        connection. `caller` must already know the partition table.
+        """Send this call's request to the cluster through `caller`, the client library's request
+        sender for this user. `caller` must already know which keys belong to which partition.
         """
 
     @abstractmethod
@@ -147,7 +147,9 @@ class DirectCall(ABC):
             self.set_exception(error)
 
     def half_closed(self) -> None:  # noqa: B027 - optional
-        """See ``CallHandler``. Not called, because the request is not a stream."""
+        """Do nothing when the client finishes sending. ``CallHandler`` requires this method, but it
+        is called only for streaming requests.
+        """
 
     def writable(self) -> None:  # noqa: B027 - optional
         """Handle the notification that the connection can send again. The default does nothing."""
@@ -173,7 +175,7 @@ class DirectCall(ABC):
         return self._is_done
 
     def set_result(self, response: Message) -> None:
-        """Send the response."""
+        """Complete the gRPC call by sending `response` to its client."""
         self._release()
         self._call.respond(response.SerializeToString())
 
@@ -263,7 +265,9 @@ class DirectCall(ABC):
 
 
 class GetCall(DirectCall):
-    """A call of Get. It goes to a replica of this node first, if one can serve it."""
+    """Serves one ``Get`` gRPC call. It reads from a replica on this node if possible, and otherwise
+    through the client library.
+    """
 
     def __init__(self, requester: Requester, call: Call) -> None:
         super().__init__(requester, call)
@@ -314,7 +318,8 @@ class GetCall(DirectCall):
         self._send()
 
     def writable(self) -> None:
-        """Retry the Get, now that the connection has capacity for the response.
+        """Run the ``Get`` again once the connection can send. The first response was discarded
+        because the connection's send buffer was full.
 
         The retry uses a new handler, because the dispatcher may still refer to this one.
         """
@@ -325,7 +330,9 @@ class GetCall(DirectCall):
 
 
 class WriteCall(DirectCall):
-    """A call of one of the ``WRITE_METHODS``."""
+    """Serves one gRPC write call: ``Put``, ``Delete``, ``Increment``, ``CompareAndSet``
+    or ``Txn``.
+    """
 
     def __init__(self, method: WriteMethod, requester: Requester, call: Call) -> None:
         super().__init__(requester, call)

@@ -136,7 +136,7 @@ class Gateway:
                     context.interrupt(*ending_for(ClientClosed()))
 
     async def close(self) -> None:
-        """End all calls."""
+        """End all ``kvorum.v1.Store`` calls, and close the internal clients that served them."""
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
@@ -259,7 +259,8 @@ class Gateway:
 
 
 def reachable(listen: str) -> str:
-    """Return the address at which a node can connect to itself.
+    """Return the address at which a node that listens on `listen` can connect to itself. A wildcard
+    host is replaced by the loopback address.
 
     >>> reachable("0.0.0.0:7400"), reachable("[::]:7400"), reachable("10.0.0.1:7400")
     ('127.0.0.1:7400', '[::1]:7400', '10.0.0.1:7400')

@@ -90,5 +90,5 @@ class Limits:
             raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
 
     def end_call(self, connection: str) -> None:
-        """Undo :meth:`start_call`."""
+        """Stop counting one finished unary call of `connection` as in flight."""
         self._calls.release(connection, 1)

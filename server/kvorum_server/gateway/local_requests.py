@@ -27,14 +27,16 @@ WAIT_SECONDS_MAX: Final = 1.0
 
 
 class LocalRequest(Protocol):
-    """The gRPC call for which a query or command is sent."""
+    """A gRPC call that waits for the result of its query or command from a replica on this node."""
 
     def succeeded(self, result: bytes) -> None:
         """Handle an encoded Result that is not an error."""
         ...
 
     def rejected(self, error: Error) -> None:
-        """Handle a failed attempt. Only after UNCERTAIN may a write still be applied."""
+        """Handle the `error` with which the request failed on this node. If its code is UNCERTAIN,
+        a write may still be applied; with any other code it will not be.
+        """
         ...
 
     def is_overdue(self, now: float) -> bool:

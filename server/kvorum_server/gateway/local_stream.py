@@ -44,7 +44,10 @@ class LocalStream:
         self.post(frame)
 
     async def read(self) -> bytes | None:
-        """Return the node's next frame. Raise StreamBroken, or the exception of the consumer."""
+        """Wait for the next frame that the node sends on this stream, and return it. Raise
+        StreamBroken if the stream is closed or has failed. If the callback given to ``deliver_to``
+        raised an exception, raise that one.
+        """
         while not self._frames:
             if self._failure is not None:
                 raise self._failure

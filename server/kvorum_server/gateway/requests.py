@@ -73,7 +73,9 @@ def get_query(request: api.GetRequest, is_stale: bool) -> wire.Query:
 
 
 def add_request_id(command: wire.Submission, request_id: str) -> None:
-    """Make `command` idempotent. Call this before setting fields that differ between retries."""
+    """Attach `request_id` and a hash of the contents to `command`, so that a retry is applied at
+    most once. Call this before setting fields that differ between retries.
+    """
     digest = blake2b(command.SerializeToString(), digest_size=DIGEST_BYTES).digest()
     command.request.id, command.request.digest = request_id.encode(), digest
 
@@ -157,7 +159,8 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
 
 @dataclass(frozen=True, slots=True)
 class WriteMethod:
-    """Describes how a gRPC write method is converted to one command, and its result back.
+    """The conversions for one gRPC write method, such as ``Put``: from its request to a replicated
+    command, and from the command's result to its response.
 
     ``fill`` copies the request into the command and returns its key, or None for a txn. ``decoder``
     converts the command's result to the response.

@@ -175,7 +175,9 @@ def _page_timeout(context: TaskCall) -> float:
 
 
 def _split(items: Iterable[Item]) -> Iterator[list[wire.Item]]:
-    """Convert items to messages, in lists of about MESSAGE_BYTES."""
+    """Convert key-value `items` to protobuf messages, and yield them in lists that each hold about
+    MESSAGE_BYTES of keys and values.
+    """
     part: list[wire.Item] = []
     size = 0
     for item in items:

@@ -221,7 +221,8 @@ class Subscription:
             position.advance(relay.next_revision())
 
     def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
-        """Stop watching through other nodes once this node has a current replica of the partition.
+        """Switch the watch back to this node's replicas if a partition that is watched through
+        another node now has an up-to-date replica here.
 
         `is_current` receives a partition's group number. The other nodes may have lost theirs.
         """

@@ -39,7 +39,10 @@ class UserClients:
         self._is_closed = False
 
     def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
-        """Return the client of a user, valid until the next await. Raise ClientClosed."""
+        """Return the client library instance for the user `identity`, cached under `key`. It may be
+        closed at the next ``await``. Raise ClientClosed if one must be created while the node is
+        stopping.
+        """
         client = self._clients.get(key)
         if client is None:
             if self._is_closed:
@@ -54,7 +57,9 @@ class UserClients:
 
     @contextlib.contextmanager
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:
-        """Yield a user's client, which stays open during the block. Raise ClientClosed."""
+        """Yield the client library instance for the user `identity`, and keep it open during the
+        ``with`` block. Raise ClientClosed if one must be created while the node is stopping.
+        """
         client = self.get(key_of(identity), identity)
         self._in_use[client.caller] += 1
         try:
@@ -63,7 +68,9 @@ class UserClients:
             self._release(client.caller)
 
     def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
-        """Keep the client of `caller` open from now until `task` has ended."""
+        """Keep the client library instance that owns the request sender `caller` open until `task`
+        has ended, even if it is idle.
+        """
         self._in_use[caller] += 1
         task.add_done_callback(lambda _: self._release(caller))
 

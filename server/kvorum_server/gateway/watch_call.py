@@ -12,7 +12,9 @@ from kvorum_server.transport.http2.task_call import TaskCall
 
 
 def encode_changes(events: list[WatchEvent]) -> bytes:
-    """Return an encoded Changes message without ``resume``."""
+    """Encode the watch `events` as a ``Changes`` protobuf message. Its ``resume`` field, the
+    position at which a client would resume the watch, is left unset.
+    """
     message = api.Changes()
     for event in events:
         kind = api.Change.PUT if event.item.version else api.Change.DELETE

@@ -171,7 +171,9 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
 
 
 def _spare_voters(status: StatusResponse) -> Metric:
-    """Return the metric of how many more voters may fail, for each group that this node leads."""
+    """Return a gauge with the number of further voters that can fail without losing the quorum, for
+    each Raft group that this node leads.
+    """
     spare = GaugeMetricFamily(
         "kvorum_group_spare_voters",
         "On the leader: number of further voters that can fail without losing the quorum.",

@@ -139,7 +139,9 @@ class HttpServer:
             await runner.cleanup()
 
     async def _run(self, routes: Sequence[web.RouteDef]) -> Callable[[], asyncio.Protocol]:
-        """Return a protocol factory for `routes` that enforces the connection limit."""
+        """Start an aiohttp application that serves `routes`, and return its asyncio protocol
+        factory. Connections beyond CONNECTIONS_MAX are rejected with status 503.
+        """
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
 

@@ -64,9 +64,9 @@ class Cleaner:
         self._cleared_revision = 0
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Delete about `events_max` watch events up to `compacted_revision`, and the old key
-        versions that they replaced. Return whether more may be left. Storage rows are deleted
-        whole.
+        """Delete one batch of compacted history: about `events_max` watch events up to
+        `compacted_revision`, and the key versions that they replaced. Return whether more may be
+        left. A storage row holds several events and is never deleted in part.
         """
         if self._cleared_revision == compacted_revision:
             return False
@@ -159,7 +159,9 @@ class Retention:
             samples.popleft()
 
     def due(self, stamp: int, revision: int, compacted_revision: int) -> int | None:
-        """Return the revision to compact at, or None if the history is within its limits."""
+        """Return the revision up to which the key history should be compacted now. Return None if
+        the history is within its limits on age and number of revisions.
+        """
         target = 0
         kept = self._revisions_max
         if kept and revision - compacted_revision > kept + kept // SLACK:

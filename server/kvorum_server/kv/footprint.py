@@ -91,7 +91,8 @@ PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 
 
 def footprint_of_write(submission: Submission) -> Footprint:
-    """Return the keys that one of the ``PLAIN_WRITES`` reads and writes.
+    """Return the keys that the command `submission` reads and writes. It must be a put, delete,
+    range delete, increment or txn.
 
     Both branches of a txn are included.
     """

@@ -150,7 +150,9 @@ class History:
     def _scan(
         self, view: RowSource, table: Table, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Scan `table` over the query's range. If `beyond` is given, start after that key."""
+        """Iterate over the storage rows of `table` in the key range of `query`. If `beyond` is
+        given, continue after that key, in the query's direction.
+        """
         start, end = table_range(self.space, table, query.key, query.range_end)
         if beyond is not None and query.reverse:
             end = self._history_prefix + beyond

@@ -133,7 +133,8 @@ class LeaseTable:
         return self._leases.get(identity)
 
     def find_own(self, identity: int) -> LeaseState | None:
-        """Return the lease with this id, or None if it is missing or belongs to another user.
+        """Return the lease with the id `identity`. Return None if it does not exist, or if its
+        owner is not the user who sent the current command.
 
         Leases of other users are hidden because lease ids can be guessed.
         """
@@ -297,7 +298,9 @@ class LeaseTable:
         return list(islice(self.each_key(identity, first), count_max))
 
     def each_key(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
-        """Yield the keys of a lease from `first`. The table must not change during iteration."""
+        """Yield the keys attached to the lease with the id `identity`, starting at the key `first`.
+        Leases must not be modified during the iteration.
+        """
         prefix = self._key_prefix + LEASE_ID.pack(identity)
         end = self._key_prefix + LEASE_ID.pack(identity + 1)
         for key, _ in self._overlay.scan(prefix + (escape(first) if first else b""), end):

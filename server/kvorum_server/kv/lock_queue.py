@@ -92,8 +92,9 @@ class QueueEntry:
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Keep this queue entry until the blocked client is expected to retry. The new lifetime is
-        `intervals` times the delay between the client's last two attempts, within fixed bounds.
+        """Postpone the expiry of this lock queue entry, so that it lasts until its client retries.
+        The new lifetime is `intervals` times the delay between the client's last two attempts,
+        within fixed bounds.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -189,7 +190,9 @@ class LockQueue:
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
 
     def leave(self, footprint: Footprint) -> None:
-        """Dequeue the request that uses the keys in `footprint`; it is no longer blocked."""
+        """Remove the request with the keys in `footprint` from the lock queue, if it is queued.
+        Called when the request is no longer blocked.
+        """
         entry = self._entries.get(footprint)
         if entry is not None:
             self._remove(entry)
@@ -256,10 +259,11 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether a transaction may continue. `entry` is its key reservation in the lock
-        queue, and no conflicting request may be ahead of it. With `activate`, the keys must also be
-        unlocked. The log must then also be applied as far as it reached when `entry` became first
-        in the queue.
+        """Return whether the transaction that reserves keys with the lock queue `entry` may
+        continue. No conflicting request may be ahead of it in the queue.
+
+        With `activate`, two more conditions apply. The keys must be unlocked. The log entries that
+        existed when `entry` reached the front of the queue must have been applied.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -284,8 +288,8 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether `own` is first in the lock queue: no unexpired reservation of conflicting
-        keys arrived before it. A request made by a backup always counts as first.
+        """Return whether the lock queue entry `own` arrived before every unexpired reservation of
+        conflicting keys by a transaction. Always return True for a request made by a backup.
         """
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -305,8 +309,8 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that no conflicting request is ahead of `own` in the lock queue any more. The
-        request `own` may use its keys once the log is applied up to `last_index`.
+        """Record that the entry `own` has reached the front of the lock queue for its keys. Its
+        request may use the keys once the log is applied up to `last_index`.
 
         Conflicting queue entries that have expired lose their priority.
         """
@@ -426,7 +430,9 @@ class LockQueue:
                 self._remove(entry)
 
     def _add(self, name: Name, footprint: Footprint, log_time: int) -> QueueEntry | None:
-        """Append an entry; return None if the queue is full."""
+        """Add a request with the keys in `footprint` to the end of the lock queue, and return its
+        new entry. Return None if the queue is full.
+        """
         self.prune(log_time)
         size = footprint.size_bytes()
         if len(self._entries) >= ENTRIES_MAX or self._key_bytes + size > KEY_BYTES_MAX:
@@ -461,8 +467,8 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether `command` gets priority while it waits for a lock. The priority applies over
-    transactions that try to lock its keys later. `level` is the cluster's feature level.
+    """Return whether `command`, while it waits for a lock, has priority over transactions that
+    arrive later. `level` is the cluster's feature level (its cluster-wide version number).
 
     If so, they cannot acquire new locks on its keys before it is retried.
     """

@@ -135,7 +135,7 @@ class LockTable:
             yield self.held[number]
 
     def may_write_range(self, start: bytes, range_end: bytes) -> bool:
-        """Like ``may_write``, for all keys in a range."""
+        """Return whether no key in [`start`, `range_end`) is locked for reading or writing."""
         return (
             self.may_read_range(start, range_end)
             and not any(is_in_range(key, start, range_end) for key in self._readers)

@@ -394,7 +394,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _compact(self, compact: Compact) -> bytes:
-        """Raise the compacted revision. ``compaction.Cleaner`` deletes the old rows later."""
+        """Mark the key history before ``compact.revision`` as compacted, so that it can no longer
+        be read. ``compaction.Cleaner`` deletes it from storage later.
+        """
         versions, revision = self._versions, compact.revision
         if revision <= versions.compacted_revision:
             raise compacted(versions, revision)
@@ -419,8 +421,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Apply the command that starts a consistency check: set ``hash_due``, so that the replica
-        hashes its data. A command for another hash format starts no check.
+        """Start a replica consistency check: set ``hash_due``, so that this replica hashes its
+        data. Do nothing if `command` requests a hash format other than this release's HASH_FORMAT.
         """
         self.hash_due = command.format == HASH_FORMAT
         result = Result()
@@ -456,7 +458,9 @@ class KvMachine:
             return self._with_range_limit(rejection.result())
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Reserve keys for a transaction. Raise LOCKED until the reservation is granted."""
+        """Reserve the keys that a transaction will use, so that it has priority over later
+        requests. Raise a LOCKED error if the transaction must still wait for those keys.
+        """
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
@@ -491,7 +495,8 @@ class KvMachine:
         return {*self._sessions.owners.by_user, *self._leases.owners.by_user}
 
     def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
-        """Return commands that close the sessions and revoke the leases of `users`.
+        """Return commands that close the client sessions and revoke the leases owned by the user
+        ids in `users`.
 
         At most `count_max` of each kind are returned.
 
@@ -524,7 +529,9 @@ class KvMachine:
         )
 
     def status(self) -> MachineStatus:
-        """Return the status of this replica's state."""
+        """Return a summary of this state machine: its last applied entry, its revisions, and its
+        numbers of sessions, leases and transactions.
+        """
         return MachineStatus(
             applied_index=self._index,
             applied_term=self._term,

@@ -54,7 +54,9 @@ class Operations:
         self._overlay = overlay
 
     def put(self, put: Put, result: Result, budget: Budget) -> None:
-        """Set a key. Raises KEY_NOT_FOUND for ``ignore_value`` or ``ignore_lease`` on a new key."""
+        """Set a key's value. Raise a KEY_NOT_FOUND error if the key does not exist and the put asks
+        to keep its current value or lease (``ignore_value``, ``ignore_lease``).
+        """
         versions = self._versions
         key, value, lease = put.key, put.value, put.lease
         if put.sequential:
@@ -156,7 +158,9 @@ class Operations:
         result.increment.revision = self._versions.revision_so_far
 
     def sum_of(self, increment: Increment) -> tuple[int, int]:
-        """Return the value that `increment` would store, and the key's lease. Write nothing."""
+        """Return the value that `increment` would store in its key, and that key's lease id,
+        without changing the key.
+        """
         present = self._versions.get(increment.key)
         number, lease = 0, 0
         if present is not None:
@@ -186,7 +190,9 @@ class Operations:
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
     ) -> None:
-        """Revoke a lease. With `whole`, delete all its keys now or raise RANGE_TOO_LARGE."""
+        """Revoke a lease and delete its keys. With `whole`, all keys must be deleted by this
+        command: raise a RANGE_TOO_LARGE error if there are more than `budget` allows.
+        """
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
             raise Rejection(ErrorCode.LEASE_NOT_FOUND, f"lease {revoke.lease} does not exist")
@@ -318,7 +324,7 @@ def _spend(budget: Budget, version: bytes) -> None:
 
 
 def _integer(value: bytes) -> int:
-    """Parse `value` as an integer, or raise NOT_AN_INTEGER.
+    """Parse `value` as an integer. Raise a NOT_AN_INTEGER error if it is not a valid one.
 
     The format is that of Redis: signed 64-bit decimal with an optional minus sign, and without
     leading zeros, plus sign or spaces.
