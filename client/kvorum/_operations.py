@@ -136,7 +136,7 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
     last = as_key(end, "end") if end is not None else TO_THE_END
     if end is not None and not last:
         raise InvalidRequest(
-            "the range's end is empty; leave it out to reach the end of the key space"
+            "the range's end is empty; omit end to include all keys from the start of the range on"
         )
     return first or FIRST_KEY, last
 

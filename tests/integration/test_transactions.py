@@ -255,7 +255,7 @@ async def test_cross_partition_transaction_requires_sessions(
     async with AsyncClient(cluster.endpoints, sessions=False) as sessionless:
         async with sessionless.transaction() as t:
             t.put("alone", "1")
-        with pytest.raises(InvalidRequest, match="leave out sessions=False"):
+        with pytest.raises(InvalidRequest, match="without sessions=False"):
             await write_all(sessionless, "1")
     assert {item.key async for item in kv.scan()} == {b"alone"}
 

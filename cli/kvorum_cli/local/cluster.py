@@ -537,8 +537,8 @@ def load_manifest(directory: Path) -> Manifest | None:
         if content["format"] != FORMAT:
             raise Stop(
                 Exit.REFUSED,
-                f"{path} has format {content['format']}, but this kvorum supports {FORMAT}: use "
-                "the version that wrote it",
+                f"{path} has format {content['format']}, but this kvorum supports only format "
+                f"{FORMAT}: use the kvorum version that wrote the file",
             )
         nodes, lost = (
             tuple(

@@ -222,8 +222,8 @@ class _Backup:
         for group in self._without:
             if leader_of(group, status) is not None:
                 raise InvalidRequest(
-                    f"group {group} cannot be excluded as lost: it has a leader, so include it in "
-                    "the backup"
+                    f"group {group} cannot be excluded from the backup: only a lost group can be, "
+                    "and this one has a leader; include it in the backup"
                 )
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}

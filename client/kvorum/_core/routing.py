@@ -75,14 +75,16 @@ class RoutingTable:
         for partition in partitions:
             if partition.token_first != expected or partition.token_last < partition.token_first:
                 raise InvalidRequest(
-                    f"partition table version {table.version} has a gap or an overlap at key hash "
-                    f"{expected}; this cluster needs a newer client"
+                    f"the cluster's partition table (version {table.version}) has a gap or an "
+                    f"overlap at key hash {expected}, which this client does not support; use a "
+                    "newer client"
                 )
             expected = partition.token_last + 1
         if expected != TOKENS:
             raise InvalidRequest(
-                f"partition table version {table.version} has no partition for key hashes from "
-                f"{expected} on; this cluster needs a newer client"
+                f"the cluster's partition table (version {table.version}) has no partition for "
+                f"key hashes from {expected} on, which this client does not support; use a newer "
+                "client"
             )
         self._firsts = [partition.token_first for partition in partitions]
         self._groups = [partition.group for partition in partitions]

@@ -781,6 +781,6 @@ async def exchange(
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"
     raise Conflict(
-        f"{key!r} {state}, which does not match the expected state; read it again and retry",
+        f"{key!r} {state}, which does not match the expected state; read the key again and retry",
         current,
     )

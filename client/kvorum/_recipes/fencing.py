@@ -29,7 +29,7 @@ class FencedResource:
     >>> with resource.access(33):
     ...     print("written by an earlier holder")
     Traceback (most recent call last):
-    kvorum.StaleToken: fencing token 33 is no longer valid: the resource has seen token 34
+    kvorum.StaleToken: fencing token 33 is no longer valid: the resource has seen the newer token 34
 
     A database does not need this class. It can check the token in the statement that writes:
 
@@ -65,7 +65,8 @@ class FencedResource:
         newest = self._remember(token)
         if token < newest:
             raise StaleToken(
-                f"fencing token {token} is no longer valid: the resource has seen token {newest}"
+                f"fencing token {token} is no longer valid: the resource has seen the newer "
+                f"token {newest}"
             )
 
     @contextmanager

@@ -208,8 +208,9 @@ class View(Mapping[bytes, Item]):
             if isinstance(late, KvorumError):
                 raise
             raise DeadlineExceeded(
-                f"the view did not catch up in time: it is at revision {self.revision} after "
-                f"{seconds:g} s; the last message from a node arrived {self.stale_for:.1f} s ago"
+                "the view did not catch up with the cluster in time: its local copy of the keys "
+                f"is at revision {self.revision} after {seconds:g} s; the last message from a "
+                f"node arrived {self.stale_for:.1f} s ago"
             ) from None
 
     async def _reach(self, revision: int | None, seconds: float) -> None:

@@ -364,7 +364,8 @@ class BackupReader:
                     return self._end(start, self._parsed(BackupTrailer, payload, start))
                 case _:
                     raise self._corrupt(
-                        start, f"a block of kind {kind} is not allowed at this position"
+                        start,
+                        f"a block of kind {kind} is not allowed at this position in a backup file",
                     )
 
     def _read_preamble(self) -> bytes:
@@ -380,7 +381,10 @@ class BackupReader:
         if found > FORMAT:
             raise NewerBackup(self.name, found)
         if found < 1:
-            raise self._corrupt(len(MAGIC), f"{found} is not a valid format number")
+            raise self._corrupt(
+                len(MAGIC),
+                f"the backup file declares format version {found}, but versions start at 1",
+            )
         self._offset = len(preamble)
         return checksum_of(preamble)
 
@@ -416,7 +420,11 @@ class BackupReader:
 
     def _end(self, start: int, trailer: BackupTrailer) -> None:
         if list(trailer.counts) != self._counts:
-            raise self._corrupt(start, "the item counts in the trailer do not match the contents")
+            raise self._corrupt(
+                start,
+                "the item counts in the trailer of the backup file do not match the items that "
+                "the file contains",
+            )
         if self._offset != self.size_bytes:
             more = self.size_bytes - self._offset
             raise self._corrupt(self._offset, f"{more} unexpected bytes follow the trailer")

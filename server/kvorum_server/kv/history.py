@@ -184,7 +184,8 @@ class History:
         if first is None:
             raise DamagedRows(
                 self.space,
-                f"the history refers to revision {revision}, but its event row is missing",
+                f"the stored history of a key refers to revision {revision}, but its event row is "
+                "missing from storage",
             )
         event_key, events = first
         last_revision, first_chunk = EVENT_KEY.unpack_from(event_key, PREFIX_BYTES)

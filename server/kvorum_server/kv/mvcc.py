@@ -228,7 +228,9 @@ class Versions:
             if parts[place] == key and mod_revision(version) == revision:
                 return version
         raise DamagedRows(
-            self.space, f"the history refers to revision {revision}, but its event is missing"
+            self.space,
+            f"the stored history of a key refers to revision {revision}, but its event is missing "
+            "from storage",
         )
 
     # --- Writing ---

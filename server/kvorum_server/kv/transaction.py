@@ -139,8 +139,8 @@ class Transactions:
         if identity.primary == self._group and not prepare.participants:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                "the transaction's primary group cannot be prepared in a two-phase commit; send "
-                "it the commit decision instead",
+                "this group is the transaction's primary, which decides a two-phase commit, so "
+                "it does not accept a prepare request; send it the commit decision instead",
                 legacy_message="the primary decides and does not prepare",
             )
         if self._decisions.outcome(identity) != PENDING:
@@ -305,9 +305,9 @@ class Transactions:
                 # outcome, this is the one that no client library retries.
                 raise Rejection(
                     ErrorCode.STALE_SEQUENCE,
-                    "the transaction's outcome is unknown: this decision arrived after "
-                    "transaction_outcome_retention_ms, so the record of an earlier one may be "
-                    "deleted",
+                    "the transaction's outcome is unknown: this request to commit or abort "
+                    "arrived after transaction_outcome_retention_ms had passed, so the record of "
+                    "the outcome may already have been deleted",
                     legacy_message="the decision comes so late that an earlier copy of it may be "
                     "forgotten",
                 )
@@ -405,8 +405,8 @@ class Transactions:
         if identity.primary != self._group:
             raise Rejection(
                 ErrorCode.WRONG_GROUP,
-                f"the request was sent to group {self._group}, but the transaction's primary is "
-                f"group {identity.primary}; send it there",
+                f"the request was sent to group {self._group}, but group {identity.primary} "
+                "decides whether this transaction commits; send the request to that group",
                 legacy_message=f"group {identity.primary} decides this transaction, not group "
                 f"{self._group}",
             )

@@ -227,7 +227,10 @@ class RowCheck:
 
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):
-            raise InvalidRow("the row key lacks its terminator bytes")
+            raise InvalidRow(
+                "the row's database key is malformed: it lacks the terminator bytes that must "
+                "follow the user's key"
+            )
         meta = self._meta_row()
         create, mod, number, lease, _, _ = VERSION.unpack_from(version)
         if not 0 < create <= mod <= meta.revision or number < 1:
@@ -289,7 +292,8 @@ class RowCheck:
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
             raise InvalidRow(
-                f"the event that wrote revision {revision} is missing or does not match this row"
+                f"this history row points to the change event of revision {revision}, but that "
+                "event is missing or belongs to another key or revision"
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
@@ -303,7 +307,8 @@ class RowCheck:
             return
         if self._engine.get(history + REVISION.pack(superseding)) is None:
             raise InvalidRow(
-                f"revision {superseding}, which replaced this version of the key, is missing"
+                f"this history row says that revision {superseding} replaced its version of the "
+                "key, but no row of the key has that revision"
             )
 
     def _event(self, rest: bytes, row: bytes) -> None:
@@ -347,7 +352,7 @@ class RowCheck:
         if past is None:
             raise InvalidRow(
                 f"revision {revision} of key {unescape(escaped)!r} has an event, but no current "
-                "or history row"
+                "or history row stores that version of the key"
             )
         place = VERSION.unpack_from(version)[4:]
         if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
@@ -367,8 +372,9 @@ class RowCheck:
             )
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
             raise InvalidRow(
-                f"session {identity} was last used at entry {index} and log time {stamp}, which "
-                f"does not fit a state at entry {meta.index} and log time {meta.stamp}"
+                f"session {identity} does not fit the replica that stores it: the session was "
+                f"last used at log entry {index} (time {stamp} ms), but the replica has applied "
+                f"only up to entry {meta.index} (time {meta.stamp} ms)"
             )
 
     def _lease(self, rest: bytes, row: bytes) -> None:
@@ -413,8 +419,8 @@ class RowCheck:
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:
         if number != rest or since > self._meta_row().stamp:
             raise InvalidRow(
-                f"transaction {number.hex()} is stored under the wrong id or has a future log "
-                f"time ({since})"
+                f"the record of transaction {number.hex()} is stored under the wrong id, or its "
+                f"timestamp ({since} ms) is later than that of the last applied log entry"
             )
 
     def _decided(self, rest: bytes, row: bytes) -> None:
@@ -428,7 +434,8 @@ class RowCheck:
             )
         if since > self._meta_row().stamp:
             raise InvalidRow(
-                f"the transaction was decided at log time {since}, which is in the future"
+                f"the transaction record has the decision time {since} ms, which is later than "
+                "the timestamp of the last applied log entry"
             )
 
     def _request(self, rest: bytes, row: bytes) -> None:
@@ -438,8 +445,8 @@ class RowCheck:
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                "the request id has a timestamp in the future: it was stored at log time "
-                f"{period}, but the state is only at log time {self._meta_row().stamp}"
+                f"the request id has a timestamp in the future: it was stored at {period} ms, but "
+                f"the last applied log entry has the timestamp {self._meta_row().stamp} ms"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 

@@ -295,7 +295,10 @@ class RocksEngine:
             cursor.iterator.seek(b"")
             if cursor.iterator.valid():
                 raise EngineDamage(
-                    "open", self._directory, "the database has rows but no format number"
+                    "open",
+                    self._directory,
+                    "the database has rows but no format number: the key that records the "
+                    "version of its storage format is missing",
                 )
             cursor.check()
             if not read_only:

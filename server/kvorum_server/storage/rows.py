@@ -164,7 +164,8 @@ class MetaRow:
         if found != ROWS_FORMAT or len(row) != _META.size:
             raise DamagedRows(
                 space,
-                f"the meta row has an invalid format number ({found}) or length ({len(row)} bytes)",
+                f"the replica's metadata row is corrupt: it has storage format version {found} "
+                f"and {len(row)} bytes, but must have version {ROWS_FORMAT} and {_META.size} bytes",
             )
         _, index, term, stamp, revision, compacted_revision = _META.unpack(row)
         return cls(index, term, stamp, revision, compacted_revision)

@@ -146,7 +146,8 @@ def test_corrupt_manifest_is_rejected(tmp_path: Path, content: str) -> None:
 def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / MANIFEST).write_text('{"format": 2}')
     assert (
-        "has format 2, but this kvorum supports 1" in failure_of(lambda: load_manifest(tmp_path))[1]
+        "has format 2, but this kvorum supports only format 1"
+        in failure_of(lambda: load_manifest(tmp_path))[1]
     )
 
 

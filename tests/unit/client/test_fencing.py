@@ -51,7 +51,7 @@ def test_persisted_token_is_enforced_by_new_resource(database: sqlite3.Connectio
 
     with FencedResource(remember).access(7):
         assert database.in_transaction is False
-    with pytest.raises(StaleToken, match="has seen token 7"), FencedResource(remember).access(6):
+    with pytest.raises(StaleToken, match="the newer token 7"), FencedResource(remember).access(6):
         raise AssertionError("a stale holder was admitted")
 
 

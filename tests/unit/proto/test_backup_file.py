@@ -309,7 +309,7 @@ IN_GROUP = WITH_HEADER + block(WITH_HEADER, BlockKind.GROUP, 0, GROUP)
             IN_GROUP,
             BlockKind.TRAILER,
             BackupTrailer().SerializeToString(),
-            "the item counts in the trailer do not match the contents",
+            "the item counts in the trailer of the backup file do not match the items",
         ),
     ],
 )
