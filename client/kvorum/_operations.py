@@ -122,7 +122,8 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tuple[bytes, bytes]:
-    """Convert range arguments to the `(key, range_end)` pair of the wire format.
+    """Convert a key range, given as `start` and `end` or as `prefix`, to the `(key, range_end)`
+    pair that requests use.
 
     >>> range_of(None, None, "user/"), range_of("a", "c", None), range_of(None, None, None)
     ((b'user/', b'user0'), (b'a', b'c'), (b'\\x01', b'\\x00'))
@@ -405,7 +406,9 @@ def as_timeout(seconds: float) -> float:
 
 
 def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | None) -> None:
-    """Set the lease or TTL of a put. With neither, the key does not expire."""
+    """Set `lease` or `ttl` in the protobuf put request `target`. If both are None, the key does not
+    expire.
+    """
     if lease is not None and ttl is not None:
         raise InvalidRequest("give either lease or ttl, not both")
     if lease is not None:
@@ -415,7 +418,9 @@ def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | N
 
 
 def write_operation(target: wire.Operation, operation: Operation, depth: int = 1) -> None:
-    """Write `operation` into `target`. `depth` is the number of enclosing txns."""
+    """Encode the txn operation `operation` into the protobuf message `target`. `depth` is the
+    number of txns that enclose the operation.
+    """
     match operation:
         case Put():
             target.put.key = as_key(operation.key)

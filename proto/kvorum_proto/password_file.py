@@ -9,7 +9,9 @@ FILE_BYTES_MAX = 64 * 1024
 
 
 def read_password_file(path: str | os.PathLike[str]) -> str:
-    """Return the password in a file. Raise ValueError with a message that names the file."""
+    """Return the password that is stored in the file at `path`. Raise ValueError, naming the file,
+    if it is unreadable, is empty or has several lines.
+    """
     name = os.fspath(path)
     try:
         with open(expand_home(name, lambda _: None), "rb") as file:
@@ -19,7 +21,9 @@ def read_password_file(path: str | os.PathLike[str]) -> str:
 
 
 def read_password_from(file: BinaryIO, name: str) -> str:
-    """Return the only line of `file`, ignoring trailing empty lines. Raise ValueError."""
+    """Return the password in `file`, without trailing line breaks. Raise ValueError if the file
+    cannot be decoded, is empty or has several lines.
+    """
     try:
         password = decode_text(file.read(FILE_BYTES_MAX)).rstrip("\r\n")
     except ValueError as error:

@@ -82,7 +82,9 @@ class Caller:
         )
 
     def seconds(self, timeout: float | None) -> float:
-        """Return the validated `timeout`, or the client's default if it is None."""
+        """Return the time limit of a request in seconds: `timeout` after validation, or the
+        client's default if `timeout` is None.
+        """
         return self.timeout if timeout is None else as_timeout(timeout)
 
     async def table(self, purpose: str, timeout: float | None) -> RoutingTable:
@@ -100,8 +102,8 @@ class Caller:
     async def revisions(
         self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
     ) -> dict[int, int]:
-        """Return the current revision of each Raft group that stores part of the range. It covers
-        all acknowledged writes to the range.
+        """Return the current revision of each Raft group in `groups`. These revisions include every
+        acknowledged write to the key range from `key` to `range_end`.
 
         The query reads the range itself, so it waits for the locks of a committed transaction whose
         outcome has not reached the group yet.
@@ -202,7 +204,8 @@ class Caller:
     def send_and_forget(
         self, route: Route, command: Submission, decoder: Decoder[T]
     ) -> "asyncio.Future[T] | None":
-        """Send an idempotent command in the background; return None if it cannot be sent.
+        """Send an idempotent command in the background, and return the future of its result. Return
+        None if the client is closed or has too many pending requests.
 
         The command outlives its caller, and closing the client waits briefly for it. Errors are
         ignored, because the cluster eventually cleans up on its own.

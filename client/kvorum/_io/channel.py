@@ -43,7 +43,9 @@ UNAUTHENTICATED = "UNAUTHENTICATED"
 
 
 def failure_of(broken: StreamBroken, text: str) -> KvorumError:
-    """Convert a broken stream to an auth error, or else to `Unavailable` with `text`."""
+    """Return the SDK exception for the stream failure `broken`: `Unauthenticated` or
+    `PermissionDenied` if its gRPC status says so, otherwise `Unavailable` with the message `text`.
+    """
     if broken.status == UNAUTHENTICATED:
         return Unauthenticated(str(broken))
     if broken.status == "PERMISSION_DENIED":
@@ -58,11 +60,13 @@ class FrameStream(Protocol):
     """
 
     async def write(self, frame: bytes, /) -> None:
-        """Send a frame, waiting if the peer applies backpressure. Raises `StreamBroken`."""
+        """Send a frame, waiting if the peer applies backpressure. Raise `StreamBroken` if the
+        stream has failed or is closed.
+        """
         ...
 
     async def read(self) -> bytes:
-        """Return the next frame. Raises `StreamBroken`, also at the end of the stream."""
+        """Return the next frame. Raise `StreamBroken` if the stream has failed or ended."""
         ...
 
     async def close(self) -> None:
@@ -80,11 +84,13 @@ class Dialled(Protocol):
     """
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or None at the end of the stream. Raises `StreamBroken`."""
+        """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
+        stream has failed.
+        """
         ...
 
     async def write(self, frame: bytes, /) -> None:
-        """Send a frame. Raises `StreamBroken`."""
+        """Send a frame. Raise `StreamBroken` if the stream has failed or is closed."""
         ...
 
     async def close(self) -> None:
@@ -102,11 +108,15 @@ class DirectStream(Protocol):
     is_full: bool
 
     def post(self, frame: bytes, /) -> None:
-        """Send a frame without waiting. Raises `StreamBroken`."""
+        """Send a frame without waiting. Raise `StreamBroken` if the stream has failed or
+        is closed.
+        """
         ...
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None, /) -> None:
-        """Pass each frame to `consumer`. Errors are still reported by `read`."""
+        """Pass each received frame to the callback `consumer` instead of returning it from `read`.
+        Stream errors are still raised by `read`.
+        """
         ...
 
 
@@ -168,7 +178,9 @@ def explain(broken: StreamBroken) -> str:
 
 
 async def request(dial: Dial, address: str, method: str, message: bytes, timeout: float) -> bytes:
-    """Make a unary call, such as `Cluster/Status`. Raises `StreamBroken`."""
+    """Make a unary call, such as `Cluster/Status`, and return the encoded response. Raise
+    `StreamBroken` if the call fails or gets no response within `timeout` seconds.
+    """
     try:
         async with asyncio.timeout(timeout):
             async with contextlib.aclosing(responses(dial, address, method, message)) as answers:

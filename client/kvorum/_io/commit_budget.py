@@ -20,7 +20,9 @@ class CommitBudget:
         self._commit_seconds: float | None = None
 
     def record_failure(self, commit_seconds: float) -> None:
-        """Record the duration of a commit that was rejected."""
+        """Record that a rejected commit attempt took `commit_seconds`. The shortest such duration
+        is used to estimate the time that another attempt needs.
+        """
         self._commit_seconds = min(commit_seconds, self._commit_seconds or commit_seconds)
 
     @property
@@ -34,5 +36,5 @@ class CommitBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether it is too late to start a commit."""
+        """Whether too little time remains before the transaction's deadline to start a commit."""
         return asyncio.get_running_loop().time() >= self.last_start

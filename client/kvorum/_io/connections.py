@@ -53,8 +53,8 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the object that performs the network I/O for requests, created on first use.
-        Raises `ClientClosed`.
+        """Return the object that performs the network I/O for requests, created on first use. Raise
+        `ClientClosed` if it does not exist and the client can no longer be used.
         """
         self._leave_closed_loop()
         pump = self._pump
@@ -68,8 +68,8 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the object that performs the network I/O for watches, created on first use. Raises
-        `ClientClosed`.
+        """Return the object that performs the network I/O for watches, created on first use. Raise
+        `ClientClosed` if it does not exist and the client can no longer be used.
         """
         self._leave_closed_loop()
         pump = self._watch_pump

@@ -78,7 +78,9 @@ class Connector:
         return await self._dial(address, method, last, token)
 
     def names_of(self, address: str) -> tuple[str, ...]:
-        """Return the TLS server names to try for `address`; "" stands for the host in `address`."""
+        """Return the host names that the TLS certificate of the node at `address` may have, in the
+        order in which to try them. The last is an empty string, which means the host in `address`.
+        """
         return (*self._names.get(address, ()), "")
 
     async def _dial(self, address: str, method: str, server_name: str, token: str) -> Dialled:
@@ -115,7 +117,8 @@ class _OtherHost(StreamBroken):
 
 
 def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
-    """Load the TLS settings from `choice` or else `environment`; return None for plaintext.
+    """Load the client's TLS settings from `choice`, the value of its `tls` argument. If that is
+    None, use the environment variables in `environment`. Return None for plaintext.
 
     Raises `InvalidRequest` if a file is unusable.
     """

@@ -45,7 +45,8 @@ DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
 
 class Login:
-    """A user with its password or certificate, or a token that was obtained elsewhere.
+    """A client's credentials: a user name with a password or a TLS certificate, or a login token
+    that the application supplied.
 
     `password` is None for a user who relies on a certificate. `password_file` is read again when a
     node rejects the password.
@@ -68,7 +69,7 @@ class Login:
 
     async def token(self, address: str, dial: DialPlain) -> str:
         """Return the login token for a connection to `address`, logging in if needed. Raise
-        StreamBroken.
+        StreamBroken if the login fails and there is no earlier token that is still valid.
 
         Without a password, the result only names the user (see `kvorum_proto.user_claim`).
         """
@@ -85,11 +86,14 @@ class Login:
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
         """Wait until a login request to any node finishes. Concurrent connections share these
-        requests. If none is worth waiting for, first send one to the node at `address`.
+        requests.
 
-        Logins at other nodes are awaited only until the event loop time `wait_until`. Return the
-        result of the login at `address` if it has finished, otherwise None. Raises StreamBroken if
-        that login failed, or if any node rejected the password.
+        First send a login request to `address`, unless one is in flight there. Skip that if another
+        node's login is expected to yield a token. Logins at other nodes are awaited only until the
+        event loop time `wait_until`.
+
+        Return the result of the login at `address` if it has finished, otherwise None. Raise
+        StreamBroken if that login failed, or if any node rejected the password.
         """
         logins = self._logins_in_flight()
         wait_seconds = wait_until - asyncio.get_running_loop().time()
@@ -109,7 +113,9 @@ class Login:
         return own.result() if own is not None and own.done() and not own.cancelled() else None
 
     def _logins_in_flight(self) -> dict[str, "asyncio.Task[str | None]"]:
-        """Return the logins in flight, dropping finished ones and those of other loops."""
+        """Return the unfinished login tasks of the running event loop, by node address. Forget all
+        other login tasks.
+        """
         loop = asyncio.get_running_loop()
         self._logins = {
             address: task
@@ -119,9 +125,10 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Log in at the node at `address`, store the login token and return None.
+        """Log in at the node at `address`. If the node issues a login token, store it and return
+        None.
 
-        If the node issues no token, return the value to send instead: a user name claim, or "".
+        Otherwise return the value to send instead of a token: a user name claim, or "".
         """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
@@ -173,7 +180,9 @@ class Login:
 
 
 def _is_about_password(error: BaseException) -> bool:
-    """Return whether the password was rejected. TLS errors have the same status."""
+    """Return whether `error` means that a node rejected the password. The gRPC status alone does
+    not show this, because TLS errors are also UNAUTHENTICATED.
+    """
     is_rejection = isinstance(error, StreamBroken) and error.status == UNAUTHENTICATED
     return is_rejection and WRONG_PASSWORD in str(error)
 
@@ -206,8 +215,11 @@ class LoggedIn:
         self.close = stream.close
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or raise `StreamBroken`. If the node rejected the login token and
-        a new login is possible, the error has no gRPC status, so that the client reconnects.
+        """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
+        stream has failed.
+
+        If the node rejected the login token and a new login is possible, the error has no gRPC
+        status, so that the client reconnects.
         """
         try:
             return await self.wrapped.read()
@@ -225,7 +237,8 @@ def login_of(
     environment: Mapping[str, str],
     password_file: str | os.PathLike[str] | None = None,
 ) -> Login | None:
-    """Return the credentials in the arguments or else in the environment; None if there are none.
+    """Build the client's credentials from the arguments or, if those give none, from the
+    environment variables in `environment`. Return None if neither has credentials.
 
     Raises InvalidRequest if they are incomplete, contradictory or unreadable.
     """

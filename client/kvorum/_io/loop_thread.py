@@ -313,7 +313,9 @@ class LoopThread:
 
     @property
     def _is_gone(self) -> bool:
-        """Whether the loop has stopped, the interpreter is exiting, or this is a forked child."""
+        """Whether the event loop can no longer run calls: it has stopped, the interpreter is
+        exiting, or this process is a forked child.
+        """
         return self._has_ended or sys.is_finalizing() or os.getpid() != self._process
 
     def _check(self) -> None:

@@ -82,11 +82,15 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
-        """Handle a node's handshake; return a reason to close the stream, or None to keep it."""
+        """Handle `hello`, the first message that a node sends on a new stream. Return a reason to
+        close the stream, or None to keep it open.
+        """
         ...
 
     def received(self, link: Link, frame: Frame_contra, now: float) -> None:
-        """Handle a frame. Raises `ProtocolViolation` if it is invalid."""
+        """Handle a frame received from a node. Raise `ProtocolViolation` if the frame is
+        invalid.
+        """
         ...
 
     def broken(self, link: Link, reason: str, now: float) -> None:
@@ -129,7 +133,7 @@ class FrameQueue:
             self._wanted.set_result(None)
 
     async def get(self) -> bytes:
-        """Wait for the next frame and return it."""
+        """Remove and return the oldest frame that is queued for sending; wait if there is none."""
         while not self._frames:
             self._wanted = asyncio.get_running_loop().create_future()
             await self._wanted
@@ -182,8 +186,8 @@ class Pump(Generic[Frame]):
     # --- Client interface ---
 
     def flush_soon(self) -> None:
-        """Schedule the sending of pending frames for the end of this event loop iteration. Raises
-        `WrongLoop`.
+        """Schedule the sending of pending frames for the end of this event loop iteration. Raise
+        `WrongLoop` if called from an event loop other than the client's.
         """
         self.check_loop()
         if not self._flush_due:
@@ -267,8 +271,8 @@ class Pump(Generic[Frame]):
         self._flush()
 
     def _check_for_stall(self, due_at: float) -> None:
-        """Report an event loop stall to the protocol state machine if a callback ran long after its
-        scheduled time `due_at`.
+        """Detect that the event loop was blocked, and report that to the client's protocol logic.
+        The loop counts as blocked if a callback scheduled for `due_at` runs much later.
         """
         now, since = self.loop.time(), max(due_at, self._ran_at)
         self._ran_at = now

@@ -65,8 +65,8 @@ class LossGuard:
         self._has_cancelled = False
 
     def enter(self) -> None:
-        """Record that the current task has entered an `async with` block that holds the lock or
-        lease, so that the task can be cancelled on loss if that is enabled.
+        """Record that the current task has entered an `async with` block that holds a lock or
+        lease. With `cancel_on_loss`, this task is cancelled if the lock or lease is lost.
         """
         self._depth += 1
         if self._cancel and self._depth == 1:
@@ -75,7 +75,9 @@ class LossGuard:
             self._cancelling = self._task.cancelling()
 
     def lose(self, reason: str) -> None:
-        """Set the `lost` event and, if cancellation on loss is enabled, cancel the block's task."""
+        """Report that the lock or lease was lost, by setting the `lost` event. With
+        `cancel_on_loss`, also cancel the task that runs the `async with` block.
+        """
         self._reason = reason
         self.lost.set()
         if self._task is not None:

@@ -750,7 +750,9 @@ def _allow_staleness(query: Query, seconds: float) -> None:
 
 
 def is_unchanged(key: bytes, item: Item | None) -> Compare:
-    """Return the condition that `key` was not written since `item` was read."""
+    """Return a txn condition that is true if `key` has not been written since it was read as
+    `item`. If `item` is None, the condition is that the key is absent.
+    """
     if item is None:
         return Field("version", key) == 0
     return Field("mod_revision", key) == item.mod_revision

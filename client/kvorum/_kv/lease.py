@@ -112,8 +112,9 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Mark this `Lease` as ended, so that puts can no longer use it. Return one
-        `KeptAliveLease` for each partition in which it was granted. The caller must revoke them.
+        """Mark this `Lease` as ended, so that puts can no longer use it. Return its renewal state
+        for each partition in which it was granted. The caller must revoke the lease in those
+        partitions.
         """
         self._is_open = False
         while self._unconfirmed:
@@ -138,7 +139,7 @@ class Lease:
         return self._id
 
     async def _grant_part(self, group: int) -> None:
-        """Grant the lease in `group` and start renewing it."""
+        """Grant this lease in the Raft group `group`, and start renewing it there."""
         caller, leases = self._leases.caller, self._leases
         route = caller.dispatcher.route(group)
         granting, renewing = CommandBatch(), CommandBatch()

@@ -51,7 +51,8 @@ async def complete_reads(
     deadline: float,
     bytes_max: int | None = None,
 ) -> None:
-    """Replace the truncated gets and counts in `response` with complete results.
+    """Fetch the rest of each get or count that the node truncated in the txn result `response`, and
+    update `response` with the complete results.
 
     A count that cannot be completed keeps its `next_key`.
 
@@ -155,7 +156,8 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return a revision at which a read from a txn can be repeated with the same result.
+    """Return a revision at which the range read `read`, which ran inside a txn, can be repeated to
+    get the same result that it had in the txn.
 
     `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
 

@@ -221,8 +221,9 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: float | None, count: int) -> bool:
-        """Wait at most `timeout` seconds for watch events, and return whether any arrived. `_read`
-        can then return up to `count` of them. Raise `ClientClosed` if the watch is closed.
+        """Wait at most `timeout` seconds for watch events, and return whether any arrived. Make up
+        to `count` events available to the `_read` method. Raise `ClientClosed` if the watch is
+        closed.
         """
         try:
             async with asyncio.timeout(timeout):
@@ -270,7 +271,8 @@ class Watch:
                 reader.wanted = None
 
     async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
-        """Wait briefly for the future `wanted`, and return whether it is done.
+        """Wait briefly for `wanted`, a future that completes when this watch has something to
+        deliver. Return whether it is done.
 
         If the watch is idle, check whether its nodes lag behind their leaders.
         """
@@ -357,7 +359,8 @@ class Watch:
 
     @property
     def places(self) -> dict[int, int]:
-        """A mapping from each Raft group to the revision at which a new watch can resume this one.
+        """The position of this watch, for resuming it later: a dict from the number of each watched
+        Raft group to the revision at which to continue.
 
         Pass it as `from_revision` to a new watch; it survives a round trip through JSON. The new
         watch misses nothing, including the event that was just delivered. It may repeat the events

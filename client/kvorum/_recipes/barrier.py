@@ -178,8 +178,8 @@ class DoubleBarrier:
         return self
 
     async def _enter(self, begin: Begin) -> None:
-        """Register this client at the barrier by creating a key. Wait until all clients have
-        arrived or that key is deleted.
+        """Register this client at the barrier by creating a key. Wait until the required number of
+        clients has arrived, or until this client's key is deleted.
         """
         contender = await contend(self._client.leases, self._prefix, ttl_ms=self._ttl_ms)
         try:
@@ -205,8 +205,8 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Let the waiting clients pass the barrier, by writing this client's fencing token into
-        their keys in one txn. `parties` has those keys. `contender` is this client's entry.
+        """Let the waiting clients pass the barrier, by marking their keys in one txn. `parties`
+        lists those keys. The mark is the fencing token of `contender`, this client's own entry.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -257,10 +257,10 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the `parties` clients that may now pass the barrier, if this client was
-    the last of them to arrive. Otherwise return an empty list.
+    """Return the keys of the clients that may now pass the barrier. Return an empty list if too few
+    clients are waiting, or if this client is not the one that completed the required number.
 
-    `state` has the barrier's keys, and `own` is this client's key.
+    `parties` is that number, `state` has the barrier's keys, and `own` is this client's key.
 
     The set consists of the oldest keys with an empty value. Its newest key completes it.
 

@@ -130,7 +130,7 @@ async def contend(
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
     """Await `step()` and return its result, retrying after `Unavailable` and `DeadlineExceeded`.
-    Return None instead if the wait queue entry `contender` has lost its lease.
+    Stop and return None if `contender`, this client's entry in a wait queue, loses its lease.
     """
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded):

@@ -175,7 +175,9 @@ class Counter:
         await self._client.txn(then=[Put(first, value), others], timeout=timeout)
 
     def _encode(self, number: int) -> bytes:
-        """Check `number` against the bounds and encode it as a decimal value."""
+        """Encode `number` as decimal ASCII. Raise `OutOfBounds` if it is below the counter's
+        minimum or above its maximum.
+        """
         minimum = INT64_MIN if self._minimum is None else self._minimum
         maximum = INT64_MAX if self._maximum is None else self._maximum
         if not minimum <= number <= maximum:
@@ -195,7 +197,7 @@ class BlockingCounter(Blocking[Counter]):
 
 
 def _number(key: bytes, value: bytes | None) -> int:
-    """Parse a decimal value; an absent value is 0."""
+    """Parse the stored `value` of a counter as a decimal integer; return 0 if it is None."""
     if value is None:
         return 0
     if not DECIMAL.fullmatch(value):

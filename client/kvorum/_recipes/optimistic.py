@@ -63,7 +63,8 @@ class Optimistic:
         return self._conflicts
 
     async def update(self, function: Change, *, timeout: float | None = None) -> Item | None:
-        """Apply a function to the key's value, as `AsyncClient.update` does.
+        """Replace the key's value with `function(value)`, and retry if another client writes the
+        key concurrently. This works like `AsyncClient.update`.
 
         Args:
             function: Receives the value (None if the key is absent) and returns the new value, or
@@ -137,8 +138,8 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Store `value` and return the new item, if the key still matches the cached item
-        `turn.item`; otherwise raise `Conflict`. The key keeps its lease.
+        """Compare-and-set: store `value` and return the new item. Raise `Conflict` if the key has
+        changed since it was cached in `turn.item`. The key keeps its lease.
         """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease

@@ -136,8 +136,8 @@ class Party:
         return f"<Party {self._name!r}>"
 
     def join(self, value: Bytes = "") -> Presence:
-        """Return an async context manager that makes this client a member of this group of clients
-        while its block runs.
+        """Return an async context manager that registers this client as a member of the `Party` (a
+        group of live clients) while its block runs.
 
         Args:
             value: The value that other clients see, such as an address.
@@ -154,7 +154,7 @@ class Party:
         return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
 
     async def members(self, *, timeout: float | None = None) -> tuple[Participant, ...]:
-        """List the clients that are currently members of this `Party`.
+        """List the current members of this `Party` (a group of live clients).
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -169,8 +169,8 @@ class Party:
         return _members(await read_state(self._client, self._prefix, timeout=timeout))
 
     async def observe(self) -> AsyncGenerator[tuple[Participant, ...], None]:
-        """Iterate over the member list of this group of clients: the current list, then a new one
-        after each change.
+        """Iterate over snapshots of the members of this `Party` (a group of live clients): first
+        the current members, then a new snapshot after each change.
 
         Yields:
             The current members, then the members after each join or leave.

@@ -89,8 +89,8 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Find the job that the waiting consumer with the key `consumer` may claim. Return the job's id
-    and the keys of the consumers ahead of it.
+    """Find the job that a waiting consumer may claim; `consumer` is that consumer's key. Return the
+    job's id, and the keys of the consumers that have waited longer.
 
     `lines` has the queue's keys for waiting consumers, jobs and claims on jobs.
 

@@ -175,7 +175,9 @@ class View(Mapping[bytes, Item]):
 
     @property
     def reloads(self) -> int:
-        """The number of times that the range was reloaded because changes had been compacted."""
+        """The number of times that this view had to read its whole key range again, because the
+        cluster had compacted changes that the view had not received yet.
+        """
         return self._reloads
 
     # --- Waiting ---
@@ -267,7 +269,9 @@ class View(Mapping[bytes, Item]):
 
 
 class KeyWithItem(bytes):
-    """A key returned by `BlockingView.keys`, which also stores its `Item` at that time."""
+    """A key returned by `BlockingView.keys`. Its `item` attribute has the value and metadata that
+    the key had when `keys` was called.
+    """
 
     item: Item
 
@@ -297,7 +301,7 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
         return len(self._original)
 
     def keys(self) -> KeysView[bytes]:
-        """Return a snapshot of the keys.
+        """Return a snapshot of the keys in this view.
 
         Returns:
             Keys that carry their items, so that `dict(view)` is consistent.
@@ -316,7 +320,7 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
         return keys.keys()
 
     def items(self) -> ItemsView[bytes, Item]:
-        """Return a snapshot of the keys and items.
+        """Return a snapshot of this view as `(key, Item)` pairs.
 
         Returns:
             The `(key, item)` pairs.
@@ -332,7 +336,7 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
         return self._original._readable_items().copy().items()
 
     def values(self) -> ValuesView[Item]:
-        """Return a snapshot of the items.
+        """Return a snapshot of the `Item` (value and metadata) of every key in this view.
 
         Returns:
             The items.

@@ -93,8 +93,9 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait until this client holds the lock or a permit, or loses its lease. `contender` is the
-        client's entry in the wait queue. `ahead` has the keys of the entries in front of it.
+        """Wait until this client holds the lock or semaphore permit, or loses its lease.
+        `contender` is the client's entry in the wait queue. `ahead` has the keys of the entries in
+        front of it.
         """
         revision = contender.token
         while len(ahead) >= self._capacity:

@@ -19,8 +19,8 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Yield a function that starts a timer of `timeout` seconds for the `async with` block. If the
-    timer expires before the block ends, raise an exception of the class `error`.
+    """Limit how long an `async with` block waits for other clients. The context manager yields a
+    function that starts the timer. Raise `error` if the block still runs `timeout` seconds later.
 
     A `timeout` of None means no limit.
     """

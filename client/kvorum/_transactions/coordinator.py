@@ -214,7 +214,9 @@ class Coordinator:
             raise self.late()
 
     def late(self) -> KvorumError:
-        """Return the error for a commit whose deadline leaves no time for its next phase."""
+        """Return the error to raise when a two-phase commit runs out of time: `UnknownOutcome` if
+        the transaction may have committed, otherwise `DeadlineExceeded`.
+        """
         if self._unknown is None:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)

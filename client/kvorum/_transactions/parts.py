@@ -138,7 +138,7 @@ class Parts:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to validate or write."""
+        """Whether the transaction has no reads, scans or writes."""
         return not (self.writes or self._reads or self._scans)
 
     @property
@@ -155,8 +155,8 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Return whether a read from `group` at `revision` belongs to this transaction's snapshot.
-        The first read from each group sets the snapshot revision of that group.
+        """Return whether `revision` is the revision at which this transaction reads from the Raft
+        group `group`. The first call for each group sets that revision and returns True.
 
         Two concurrent first reads can return different revisions; the later one is then retried.
         """
@@ -214,7 +214,7 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Buffer a write, merging it with earlier writes to `key`."""
+        """Buffer a write until the transaction commits, merged with its earlier writes to `key`."""
         self.writes[key] = combined(self.writes.get(key), write)
 
     # --- Committing ---

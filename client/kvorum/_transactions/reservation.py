@@ -42,8 +42,8 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction reads exactly the keys that this object has reserved for
-        reading. Return False if it reads no key.
+        """Return whether this reservation was made for exactly the keys that a transaction now
+        reads. Return False if the transaction reads no key.
 
         `parts` has the transaction's reads and writes for each group. The writes are ignored.
         """

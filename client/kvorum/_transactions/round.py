@@ -28,7 +28,8 @@ cluster also enforces `transaction_ms_max`.
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """Create a transaction id that expires at the event loop time `deadline`.
+    """Create the id for one commit attempt of a transaction. The id contains the latest time at
+    which the attempt may commit, which is derived from the event loop time `deadline`.
 
     The lifetime is at most `LIFETIME_SECONDS_MAX`, and zero if the deadline has passed. The number
     starts with `ticket`, which links it to a reservation.
@@ -82,7 +83,9 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for `call`, given that an earlier attempt may have succeeded."""
+    """Return the error to report for the request `call`, which failed with `failure`. If the
+    request was resent and an earlier copy may have been applied, the error may report that instead.
+    """
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure
     message = call.batch.submissions[0]

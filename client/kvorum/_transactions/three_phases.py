@@ -83,8 +83,8 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the command that ends this three-phase commit, or None if the client must send
-        none.
+        """Return the final commit or abort command of this three-phase commit. Return None if the
+        client must not decide the outcome.
 
         The command is a commit if all groups confirmed the pre-commit phase. It is an abort if that
         phase never started. In all other cases, the result is None.
@@ -98,7 +98,9 @@ class ThreePhaseCoordinator:
         )
 
     def late(self) -> KvorumError:
-        """Return the error for a commit whose deadline leaves no time for its next phase."""
+        """Return the error to raise when a three-phase commit runs out of time: `DeadlineExceeded`
+        in the prepare phase, and `UnknownOutcome` after it.
+        """
         if self.phase is Phase.PREPARE:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")
         name = text_of(self._identity)

@@ -415,7 +415,9 @@ class Transaction:
 
 
 def _check_sizes(parts: Mapping[int, TransactionPart]) -> None:
-    """Raise `LimitExceeded` if a partition's reads and writes are too large, before any locking."""
+    """Raise `LimitExceeded` if a transaction's reads and writes in any one partition exceed the
+    request size limit. This check runs before any key is locked.
+    """
     size = max(part.ByteSize() for part in parts.values())
     if size > REQUEST_BYTES_MAX:
         raise LimitExceeded(
@@ -626,7 +628,9 @@ def blocking_run_transaction(
     attempts_max: int = ATTEMPTS_MAX,
     timeout: float | None = None,
 ) -> T:
-    """Run a plain function with a `BlockingTransaction`; see `run_transaction`."""
+    """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
+    blocking version of `run_transaction`; `function` receives a `BlockingTransaction`.
+    """
 
     def with_twin(t: Transaction) -> T:
         return function(BlockingTransaction(t, self._thread))

@@ -62,7 +62,9 @@ async def _resolver(server: str) -> Resolver:
 
 
 async def _services(resolver: Resolver, name: DnsName) -> Answer:
-    """Resolve the SRV records of `name`. A target of "." means that there is no service."""
+    """Resolve the SRV records of `name` to addresses. Skip records with the target ".", which means
+    that the service is not available.
+    """
     found = await resolver.resolve(name.name, SRV)
     services = [cast(dns.rdtypes.IN.SRV.SRV, service) for service in found]
     services = [service for service in services if service.target != root]
@@ -127,7 +129,7 @@ async def _try(resolver: Resolver, name: str | Name, kind: RdataType) -> Found |
 
 
 async def _getaddrinfo(host: str) -> tuple[str, ...]:
-    """Resolve `host` with ``getaddrinfo``. Raise OSError on failure."""
+    """Return the IP addresses of `host` from ``getaddrinfo``. Raise OSError if the lookup fails."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
     return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
@@ -147,7 +149,9 @@ def _join(host: str, port: int) -> str:
 
 
 def _clause(error: DNSException | OSError, name: DnsName) -> str:
-    """Describe a DNS lookup error, for use after the name: "does not exist"."""
+    """Return a phrase that describes a DNS lookup error, such as "does not exist". In an error
+    message, the phrase follows the DNS name.
+    """
     match error:
         case NXDOMAIN():
             return "does not exist"

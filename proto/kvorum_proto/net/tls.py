@@ -96,7 +96,7 @@ class Tls:
         warn: Callable[[str], object] = lambda _: None,
         check: Callable[[ssl.SSLContext, ssl.SSLContext], None] | None = None,
     ) -> None:
-        """Load the TLS certificate, key and CA files, or raise TlsError.
+        """Load the TLS certificate, key and CA files. Raise TlsError if one of them is unusable.
 
         ``check`` receives the client and server contexts and raises TlsError to reject them.
         """
@@ -108,7 +108,9 @@ class Tls:
         self._seen, self._loaded = self._load()
 
     def _load(self) -> tuple[list[tuple[int, int, int]], _Loaded]:
-        """Load the PEM files; return their metadata and the TLS contexts. Raise TlsError."""
+        """Load the PEM files, and return their inode, mtime and size together with the TLS
+        contexts. Raise TlsError if a file is unusable or keeps changing.
+        """
         files = self.files
         for _ in range(LOAD_ATTEMPTS):
             seen = _state(files)
@@ -166,7 +168,8 @@ class Tls:
 
 
 class _ServerObject(ssl.SSLObject):
-    """A server-side TLS object that sends its alert when it rejects a certificate.
+    """A server-side ``SSLObject`` that makes sure that the client receives a TLS alert when the
+    client's certificate is rejected.
 
     Event loops drop the connection, including unsent data, as soon as a handshake fails.
     """
@@ -208,7 +211,9 @@ def reason_of(error: ssl.SSLError) -> str:
 
 
 def _state(files: TlsFiles) -> list[tuple[int, int, int]]:
-    """Return each file's inode, mtime and size, to detect changes. Raise TlsError."""
+    """Return the inode, mtime and size of each PEM file, to detect changes. Raise TlsError if a
+    file is missing or inaccessible.
+    """
     state = []
     for path in files.paths():
         try:

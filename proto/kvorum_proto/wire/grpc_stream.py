@@ -59,7 +59,9 @@ class GrpcStream:
         self._call = call
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or None after a clean end. Raise StreamBroken on failure."""
+        """Return the next frame, or None after a clean end. Raise StreamBroken if the RPC
+        failed.
+        """
         try:
             frame = await self._call.read()
         except (grpc.RpcError, asyncio.InvalidStateError):
@@ -71,7 +73,7 @@ class GrpcStream:
         return None
 
     async def write(self, frame: bytes) -> None:
-        """Send a frame, waiting under backpressure. Raise StreamBroken on failure."""
+        """Send a frame, waiting under backpressure. Raise StreamBroken if the RPC has ended."""
         try:
             await self._call.write(frame)
         except (grpc.RpcError, asyncio.InvalidStateError):
@@ -109,7 +111,7 @@ async def dial(
     server_name: str = "",
     token: str = "",
 ) -> GrpcStream:
-    """Open a stream to ``host:port`` for a method such as ``KV/Session``.
+    """Open a gRPC stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
     The caller must close it. `tls`, `server_name` and `token` are as in ``stream.dial``. Raise
     StreamBroken on failure, at the latest after CONNECT_SECONDS_MAX.
@@ -127,7 +129,9 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Return a connected channel and the names in the peer's certificate."""
+    """Connect a gRPC channel to `address`. Return it with the node name in the server's TLS
+    certificate, which is looked up only if `server_name` is ANY_NODE.
+    """
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
         names = await names_at(address, tls, server_name)

@@ -193,14 +193,16 @@ class Stream(asyncio.Protocol):
                 _wake(self._reader)
 
     async def write(self, frame: bytes) -> None:
-        """Send a frame, waiting under backpressure. Raise StreamBroken on failure."""
+        """Send a frame, waiting under backpressure. Raise StreamBroken if the stream is closed."""
         self.post(frame)
         while self.is_full:
             self._writer = self._loop.create_future()
             await self._writer
 
     def post(self, frame: bytes) -> None:
-        """Send a frame without waiting; the caller must check ``is_full``. Raise StreamBroken."""
+        """Send a frame without waiting for buffer space; the caller must apply backpressure by
+        checking ``is_full``. Raise StreamBroken if the stream is closed.
+        """
         if self.lost.done() or self._is_over:
             raise StreamBroken(*(self._broken or ("the stream is closed", "")))
         self._transport.write(HEAD.pack(len(frame)) + frame)
@@ -291,7 +293,9 @@ class Stream(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _discard_received(self) -> None:
-        """Discard incoming frames, but detect when the peer disconnects too."""
+        """Discard the received frames without delivering them. Still parse their headers, to notice
+        when the peer ends the stream.
+        """
         received = self._received
         while True:
             passed = min(self._discard_bytes, len(received))
@@ -334,7 +338,9 @@ class Stream(asyncio.Protocol):
             self._broken = reason, status
 
     def _reject(self, reason: str) -> None:
-        """Stop reading, and report `reason` to both the peer and the local reader."""
+        """Fail the stream because the peer sent an oversized frame. Send `reason` to the peer,
+        report it to the local caller of `read`, and discard all further input.
+        """
         self._broken = self._broken or (reason, "")
         self.end("RESOURCE_EXHAUSTED", reason)
         self._is_discarding = True
@@ -349,7 +355,7 @@ class Stream(asyncio.Protocol):
         self.is_full = True
 
     def resume_writing(self) -> None:
-        """Wake the waiting writer."""
+        """End backpressure, and wake the task that waits in `write`."""
         self.is_full = False
         _wake(self._writer)
 
@@ -407,7 +413,7 @@ async def dial(
     server_name: str = "",
     token: str = "",
 ) -> Stream:
-    """Open a stream to ``host:port`` for a method such as ``KV/Session``.
+    """Open a stream to `address` (``host:port``) for an RPC method such as ``KV/Session``.
 
     The caller must close it. With `tls`, the peer's certificate must match `server_name`, which
     defaults to the host and may be ANY_NODE. `token` authenticates the caller. Raise StreamBroken
@@ -425,7 +431,7 @@ async def dial(
 
 async def names_at(address: str, tls: Tls, server_name: str = "") -> Names:
     """Return the node name or user name in the verified TLS certificate of the server at `address`.
-    Raise StreamBroken on failure.
+    Raise StreamBroken if the connection or the verification fails.
     """
     transport, _ = await _connect(address, asyncio.Protocol, tls, server_name)
     names = names_in(transport.get_extra_info("peercert"))
@@ -451,7 +457,9 @@ async def speaks_tls(address: str) -> bool:
 async def _connect(
     address: str, make: Callable[[], AnyProtocol], tls: Tls | None, server_name: str
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """Connect to ``host:port``, with TLS if configured. Raise StreamBroken on failure."""
+    """Connect to `address` (``host:port``), with TLS if `tls` is given. Raise StreamBroken if the
+    connection fails or the server's certificate is rejected.
+    """
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
     security: dict[str, Any] = {}
@@ -479,7 +487,7 @@ async def _connect(
 async def _reach(
     host: str, port: int, make: Callable[[], AnyProtocol], security: dict[str, Any]
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """Connect to the first address of `host` that responds. Raise OSError on failure."""
+    """Connect to the first address of `host` that responds. Raise OSError if none does."""
     loop = asyncio.get_running_loop()
     if is_literal(host):
         return await loop.create_connection(make, host, port, **security)
@@ -489,7 +497,7 @@ async def _reach(
 
 
 def _clause(error: OSError) -> str:
-    """Describe a connection error in one clause.
+    """Return a short phrase that describes a connection error, for use in an error message.
 
     >>> _clause(ConnectionRefusedError(errno.ECONNREFUSED, "Connect call failed ..."))
     'connection refused'

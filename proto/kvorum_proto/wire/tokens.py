@@ -14,7 +14,7 @@ TOKENS = 1 << 64
 
 
 def tag_of(key: bytes) -> bytes:
-    """Return the part of `key` that determines its partition.
+    """Return the hash tag of `key`: the part of the key that is hashed to choose its partition.
 
     This is the text between the first ``{`` and the next ``}`` if it is not empty, and otherwise
     the whole key. Keys with the same tag share a partition, so one txn can cover them.
@@ -63,7 +63,7 @@ class TokenRange:
         return cls(number * width, last)
 
     def holds(self, key: bytes) -> bool:
-        """Return whether the hash (token) of `key` is in this range."""
+        """Return whether the hash of `key` is in this range of hashes."""
         return self.first <= token_of(key) <= self.last
 
 

@@ -12,8 +12,8 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the first TICKET_BYTES bytes of the transaction ID `number`. This prefix, called the
-    ticket, identifies the keys that are reserved for the transaction.
+    """Return the prefix of a transaction's ID, `number`, that identifies its key reservation. A
+    transaction that keeps conflicting reserves its keys so that competing transactions wait.
     """
     return number[:TICKET_BYTES]
 

@@ -118,7 +118,9 @@ class AccountTable:
     # --- Commands ---
 
     def change(self, submission: Submission, index: int, *, level: int = FIRST_LEVEL) -> None:
-        """Apply a user or role command from the log entry at `index`."""
+        """Apply a command that changes users, roles or auth settings. `index` is the index of the
+        Raft log entry that contains the command.
+        """
         match submission.WhichOneof("command"):
             case "add_user":
                 self._add_user(submission.add_user, index)

@@ -76,8 +76,8 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Write the user's maximum number of sessions or leases into a client command that may
-        create a session or lease. Limits that the client has set are removed.
+        """Add the user's session or lease quota to a client command that may create a session or
+        lease. Remove any quota that the client itself put into the command.
 
         Return whether the command was changed.
         """
@@ -95,8 +95,9 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove the session id from a read-only user's command, and return whether it was removed.
-        Only the placeholder id that read-only users get instead of a real session is removed.
+        """Remove a placeholder session id from the command of a read-only user, and return whether
+        it was removed. Read-only users get this placeholder because the cluster stores no session
+        for them.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.

@@ -16,8 +16,8 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the `(key, range_end)` to check against a user's permissions when a request accesses
-    the given key range.
+    """Return the `(key, range_end)` for which a user needs permission in order to access the given
+    key range.
 
     For ordinary keys, this is the range itself. For the internal keys of one lock, queue or other
     coordination recipe, it is the recipe's name. For other internal keys, it is all keys.
@@ -40,7 +40,8 @@ def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
 
 
 def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
-    """Split the key of a lock, queue or similar into (kind, name, suffix).
+    """Split the internal key of a lock, queue or similar object into the object's type, the
+    object's name and the rest of the key.
 
     For any other key, all three are empty.
     """

@@ -25,7 +25,8 @@ because no entry has index 0."""
 def exceeded_limit(
     total: int, total_max: int, own: int, own_max: int, *, is_administrator: bool
 ) -> Literal["total", "user"] | None:
-    """Return which limit one more connection, session or watch of a user would exceed, or None.
+    """Check whether a user may open one more connection, session or watch. Return "user" if that
+    would exceed the per-user limit, "total" if it would exceed the overall limit, or else None.
 
     The user holds `own` of the `total` items. An `own_max` of 0 is no limit.
 

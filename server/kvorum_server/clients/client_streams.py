@@ -82,7 +82,7 @@ class ClientStreams:
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
-        """Register a new stream and return its number."""
+        """Register a new stream from the client `caller`, and return the number assigned to it."""
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
@@ -190,7 +190,7 @@ class ClientStreams:
 
 
 class ClientStream(QueuedStream[Item]):
-    """One stream of a client."""
+    """The server side of one stream between a client and this node."""
 
     __slots__ = (
         "_caller",
@@ -225,8 +225,8 @@ class ClientStream(QueuedStream[Item]):
         return self._sent_version is not None
 
     def revalidate(self) -> None:
-        """End this client stream if its login token or its user is invalid after a change to the
-        users, roles or auth state.
+        """Authenticate this stream's client again after the users, roles or auth settings have
+        changed. End the stream if its login token or its user is no longer valid.
         """
         if not self.is_greeted:
             return
@@ -273,8 +273,9 @@ class ClientStream(QueuedStream[Item]):
         self.request_write()
 
     def take_changed_hello(self) -> ServerHello | None:
-        """Return a message with the cluster id, node identity and partition table, or None if the
-        client has already been sent this version of the table.
+        """Return a new handshake message for the client if the partition table has changed since
+        the last one; otherwise None. The message has the cluster id, the node's identity and that
+        table.
         """
         hello = self._streams.hello()
         if self._sent_version == hello.table.version:
@@ -301,7 +302,7 @@ class ClientStream(QueuedStream[Item]):
             self._streams.post(BackpressureOff(self.number))
 
     def end(self) -> None:
-        """Unregister the stream."""
+        """Remove this stream from the node's open client streams, and release its resources."""
         self._streams.close(self.number)
 
 
