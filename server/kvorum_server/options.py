@@ -121,7 +121,9 @@ _OPTIONS: Mapping[str, "dataclasses.Field[object]"] = {
 
 @dataclass(frozen=True, slots=True)
 class _RawValue:
-    """A raw option value and its source, as named in error messages."""
+    """An option's value before validation. ``origin`` describes where it was set, for error
+    messages.
+    """
 
     origin: str
     value: object
@@ -276,7 +278,8 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    """Return the hint for an unknown flag or key: the closest option, or a pointer to ``--help``.
+    """Return the end of the error message for the unknown option name `word`. It suggests the most
+    similar name in `candidates`, or ``--help`` if none is similar.
 
     Unknown names are errors because a typo would otherwise leave the default in effect.
     """
@@ -296,7 +299,9 @@ def _nearest(word: str, candidates: Iterable[str]) -> str | None:
 
 
 def _convert(name: str, given: _RawValue) -> int | str | Path:
-    """Convert and validate a raw value. Environment variables in paths are not expanded."""
+    """Convert `given` to the type of the option `name`, and raise ConfigError if it is invalid.
+    Environment variables in paths are not expanded.
+    """
     if _OPTIONS[name].type is int:
         return _convert_amount(name, given)
     if not isinstance(given.value, str):

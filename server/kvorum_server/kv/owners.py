@@ -4,7 +4,8 @@ from collections.abc import Iterable, Iterator
 
 
 class Owners:
-    """An index of session or lease ids by the user that owns them. User 0 (none) is omitted.
+    """An index from each user's id to the ids of the sessions or leases that the user owns. Those
+    without an owner (user 0) are not indexed.
 
     >>> owners = Owners()
     >>> owners.move(7, 0, 1); owners.move(8, 0, 1); owners.move(8, 1, 2)
@@ -36,7 +37,9 @@ class Owners:
         return len(self.by_user.get(user, ()))
 
     def owned_by(self, users: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """Yield (user, id) for each id that one of `users` owns."""
+        """Yield (user id, session or lease id) for each session or lease that one of
+        `users` owns.
+        """
         for user in users:
             for identity in self.by_user.get(user, ()):
                 yield user, identity

@@ -218,7 +218,9 @@ class Queries:
         return remember
 
     def _lease(self, query: LeaseQuery, log_time: int) -> Result:
-        """Return a lease's details and a page of its keys; the result is empty if unknown."""
+        """Return the details of the lease in `query` and a page of the keys attached to it. The
+        result is empty if the lease does not exist.
+        """
         result = Result()
         answer = result.lease
         answer.SetInParent()

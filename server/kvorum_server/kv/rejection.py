@@ -44,7 +44,9 @@ class Rejection(Exception):
 
 
 def check_token(key: bytes, tokens: TokenRange) -> None:
-    """Raise WRONG_GROUP if the hash of `key` is outside `tokens`, this partition's hash range."""
+    """Raise a Rejection with the code WRONG_GROUP if `key` belongs to another partition. `tokens`
+    is the range of key hashes that this partition owns.
+    """
     if not tokens.holds(key):
         raise Rejection(
             ErrorCode.WRONG_GROUP,

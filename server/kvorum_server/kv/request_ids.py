@@ -69,8 +69,9 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the identifier under which the result of `request` is stored. It is the request id
-    combined with `user`, the numeric id of the authenticated user, unless that is 0.
+    """Return the identifier under which the result of `request` is stored. It combines the request
+    id with `user`, the numeric id of the authenticated user. If `user` is 0, it is the request id
+    alone.
 
     A name that includes a user is longer than any plain id, so no id can be crafted to read another
     user's result.
@@ -134,7 +135,9 @@ class RequestIds:
         self._first = before
 
     def find(self, request: RequestId, user: int = 0) -> bytes | None:
-        """Return the stored result or an error for a request id, or None if the command must run.
+        """Return the stored result if the command with the request id `request` has already run, or
+        None if it must run now. Return an encoded error if the id was used for a different command,
+        or if there is no space to store another result.
 
         After None, the caller applies the command and passes its result to ``keep``.
 

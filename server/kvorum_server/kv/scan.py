@@ -122,7 +122,9 @@ class RangeScan:
         slice_rows: int,
         on_done: Callable[[Result], None] | None = None,
     ) -> None:
-        """Create a scan. `on_done` is called with the result when the scan completes."""
+        """Create a range scan that reads `rows` into `page` in steps of `slice_rows` rows.
+        `on_done` is called with the result when the scan completes.
+        """
         assert slice_rows > 0, "slice_rows must be positive"
         self._on_done = on_done
         self._snapshot = snapshot

@@ -104,7 +104,9 @@ class Session:
         """The sequences that got a result in the entry being applied."""
 
     def acknowledge(self, below: int) -> None:
-        """Permanently drop the cached results with sequence numbers less than `below`."""
+        """Drop the cached results that the client has acknowledged: those of the commands with
+        sequence numbers less than `below`.
+        """
         if below <= self.acknowledged_below:
             return
         results = self.results
@@ -119,7 +121,9 @@ class Session:
         self.acknowledged_below = below
 
     def keep(self, sequence: int, result: bytes) -> None:
-        """Cache the result of the command with this sequence number, for retries."""
+        """Cache `result` for the command with the sequence number `sequence`, so that a retry of
+        the command gets the same result.
+        """
         assert sequence >= self.acknowledged_below, "the sequence is already acknowledged"
         assert sequence not in self.results, "the sequence already has a result"
         self.results[sequence] = result
@@ -212,7 +216,9 @@ class SessionTable:
     def check_sequence(
         self, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
-        """Return the response for a duplicate or rejected command, or None for a new command.
+        """Check whether the command with the number `sequence` in `session` should run, and return
+        None if so. Return the cached result if the command is a retry. Return an encoded error if
+        the number is out of range or the session's result cache is full.
 
         After None, the caller applies the command and passes its result to ``Session.keep``.
         """
@@ -372,8 +378,8 @@ def _owners_of(sessions: Mapping[int, Session]) -> Owners:
 
 
 def _results(row: bytes) -> tuple[list[tuple[int, bytes]], int]:
-    """Return the (sequence number, encoded result) pairs in a stored session value, and the offset
-    at which they end.
+    """Parse `row`, a stored record of a client session. Return its cached results as (sequence
+    number, encoded result) pairs, and the byte offset at which they end.
     """
     results = []
     _, _, count = SESSION_ROW.unpack_from(row)

@@ -53,8 +53,8 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts the transaction described by `phase`. Return None while
-        any other participating group may still have committed it.
+        """Return the command that aborts the three-phase transaction in `phase`. Return None while
+        another Raft group in the transaction may still have committed it.
         """
         if self.pending:
             return None

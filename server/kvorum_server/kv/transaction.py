@@ -353,7 +353,8 @@ class Transactions:
         return COMMITTED
 
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
-        """Report a transaction's outcome, or PENDING if it may still commit.
+        """Write the outcome of the transaction named in the command `recover` to `result`. The
+        outcome is PENDING if the transaction may still commit.
 
         In three-phase commit, any participant may know the outcome. This is a command and not a
         query because its entry advances log time.
@@ -451,7 +452,9 @@ class Transactions:
         return self._decisions.forgettable(log_time)
 
     def describe(self, answer: TransactionsResult, log_time: int) -> None:
-        """Add all of this group's unfinished transactions to `answer`."""
+        """List this Raft group's unfinished transactions in the query result `answer`, each with
+        its outcome and age.
+        """
         answer.SetInParent()
         for number, (identity, since) in self._prepared.items():
             part = self.locks.held[number]

@@ -96,7 +96,9 @@ class WatchGroup:
         self._queued: list[Subscribers] = []
 
     def add(self, watch: GroupWatch) -> None:
-        """Add a watch that is at this watch group's position."""
+        """Add `watch` to this set of watches. It must be at the same position in the event history
+        as the set.
+        """
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
         if subscribers is None:
@@ -300,7 +302,7 @@ class GroupWatches:
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
         """Advance `watch_group`, a set of watches, to `position` in the event history. Merge it
-        with every other set that it reaches on the way, and return the merged set.
+        with the other sets between its old and new position, and return the merged set.
         """
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]

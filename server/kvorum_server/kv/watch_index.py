@@ -39,8 +39,8 @@ class Span(Generic[AnyWatcher]):
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Return whether this key range extends beyond `key`: its end is unbounded or greater than
-        `key`.
+        """Return whether `key` is before the end of this key range. Always True if the range has no
+        upper bound.
         """
         return not self.end or key < self.end
 
@@ -169,7 +169,9 @@ class WatchIndex(Generic[AnyWatcher]):
 
 
 def _tree(spans: list[Span[AnyWatcher]]) -> IntervalNode[AnyWatcher] | None:
-    """Build a tree from spans sorted by start. Each subtree gets at most half of them."""
+    """Build an interval tree from the key ranges `spans`, which are sorted by start key. Each
+    subtree gets at most half of the ranges.
+    """
     if not spans:
         return None
     centre = spans[len(spans) // 2].start

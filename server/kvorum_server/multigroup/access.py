@@ -88,7 +88,9 @@ class Access:
 
     @property
     def version(self) -> tuple[int, bool]:
-        """A value that changes whenever a user may have lost a permission."""
+        """A value that changes whenever a user may have lost a permission. Compare it with an
+        earlier value to find out whether permissions must be checked again.
+        """
         accounts = self._accounts
         return (0 if accounts is None else accounts.version), self._is_stale
 
@@ -127,7 +129,8 @@ class Access:
     # --- Authentication ---
 
     def identify(self, name: str, token: str) -> Identity | Error | None:
-        """Authenticate a client by `token`, or by the user `name` from its certificate.
+        """Authenticate a client and return its Identity, or an Error on failure. `token` is the
+        client's login token, and `name` is the user name in its TLS certificate.
 
         Return None if auth is disabled.
 
@@ -162,7 +165,9 @@ class Access:
 
     @property
     def revoked_certificates(self) -> Mapping[str, RevokedCertificate]:
-        """The revoked certificates by serial number; a change replaces the mapping."""
+        """The revoked certificates by serial number. The mapping is never modified in place: each
+        change creates a new one.
+        """
         accounts = self._accounts
         return NONE_REVOKED if accounts is None else accounts.revoked_certificates
 
@@ -219,7 +224,9 @@ class Access:
         return accounts is not None and bool(accounts.state.token_key)
 
     def issue(self, identity: Identity, seconds: int) -> str:
-        """Return a token that is valid for `seconds`, for an authenticated `identity`."""
+        """Return a login token for the authenticated user `identity`. It expires after
+        `seconds`.
+        """
         accounts = self._accounts
         assert accounts is not None
         return make_token(accounts, identity, self.log_time + seconds * 1000)
@@ -253,7 +260,9 @@ class Access:
         return self._compiled_permissions(accounts, identity)
 
     def known_permissions(self, identity: Identity | None) -> Permissions | None:
-        """Return the last known permissions of `identity`, or None if it is not a valid user."""
+        """Return the permissions of the user `identity` according to this node's copy of the
+        accounts, even if that copy is stale. Return None if `identity` is not a valid user.
+        """
         permissions = None if identity is None else self.permissions(identity, as_known=True)
         return permissions if isinstance(permissions, Permissions) else None
 

@@ -114,7 +114,8 @@ class Balancing:
     # --- Leader of any group ---
 
     def transfer(self, replica: Replica, catalog: CatalogMachine, successor: NodeId) -> None:
-        """Transfer leadership to `successor` once it has been healthy for long enough.
+        """Transfer the leadership of `replica` to the node `successor`, if that node has been
+        healthy for at least ``preferred_leader_wait_ms``.
 
         Healthy means connected, caught up, with free disk space, and neither draining nor leaving.
         The wait keeps a flapping node from taking over each time it returns, and it doubles after

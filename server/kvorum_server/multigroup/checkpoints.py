@@ -25,7 +25,8 @@ Action = Callable[[Outbox], None]
 
 
 def fair_share(sizes: Sequence[int], budget: int) -> int:
-    """Return the largest cap on each of `sizes` that keeps their sum within `budget`.
+    """Return the largest per-item limit such that `sizes`, each capped at that limit, add up to at
+    most `budget`.
 
     >>> fair_share([10, 20], 100), fair_share([10, 200], 100), fair_share([10, 200, 300], 100)
     (100, 90, 45)

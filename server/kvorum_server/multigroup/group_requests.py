@@ -51,7 +51,7 @@ ResultCallback = Callable[[Result], None]
 
 @dataclass(slots=True)
 class GroupRequest:
-    """A command sent to the leader of a group that has no response yet."""
+    """A command that this node has sent to the leader of a Raft group. Its response is pending."""
 
     group: GroupId
     commands: bytes
@@ -65,7 +65,8 @@ class GroupRequest:
 
 
 class GroupRequests:
-    """Sends this node's internal commands (*calls*) to group leaders, and serves those of peers.
+    """Sends this node's internal commands (*calls*) to the leaders of Raft groups. Also handles the
+    calls that other nodes send to this node.
 
     ``peers`` is the set of connected nodes. All calls are idempotent, and a caller retries until it
     observes the effect. A call that finds no leader is therefore dropped after a few hints, and one
@@ -225,7 +226,8 @@ class GroupRequests:
         self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Adapt the retry interval to the observed response time `delay_ticks`.
+        """Adapt the interval between retries of requests to group leaders. `delay_ticks` is the
+        response time of the latest request.
 
         The interval rises to twice that time immediately, but falls by at most one tick.
         """

@@ -73,7 +73,9 @@ class SecretSource(Protocol):
 
 
 class MembershipManager:
-    """Manages membership on one node. ``peers`` is the set of connected nodes."""
+    """Carries out one node's part in adding and removing cluster members and the replicas of Raft
+    groups. ``peers`` is the set of connected nodes.
+    """
 
     def __init__(
         self,
@@ -206,7 +208,9 @@ class MembershipManager:
             outbox.transitions.append(replica.transition("members change", details))
 
     def _balance(self, outbox: Outbox) -> None:
-        """Move partitions and leaderships to their intended nodes."""
+        """Transfer the leadership of each Raft group that another node should lead. If this node
+        leads the metadata group, also propose moves that balance the partitions across nodes.
+        """
         catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
         if catalog is None or bootstrap is None:
             return
@@ -238,7 +242,8 @@ class MembershipManager:
         return None if leader == self._identity else leader
 
     def _notify_removed(self, replica: Replica, before: Configuration, outbox: Outbox) -> None:
-        """Notify the replicas that a committed configuration has removed.
+        """Send a ReplicaRemoved message to each replica that has just been removed from the group
+        of `replica`. `before` is the group's previous configuration.
 
         A voter would find out by requesting votes, but a learner sends no requests and would wait
         for a leader forever.

@@ -448,7 +448,8 @@ class ReplicaManager:
                 replica.consensus.connection_lost(other)
 
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
-        """Collect the output of each replica's consensus core.
+        """Move the pending Raft output of `replicas`, such as messages and log records, to
+        `outbox`.
 
         Messages that must wait for a log write are sent immediately if no write is pending.
         """

@@ -222,8 +222,9 @@ class ReplicaRegistry:
         outbox.transitions.append(replica.transition("snapshot installed", {"index": meta.index}))
 
     def is_gone(self, group: GroupId, replica: ReplicaId) -> bool:
-        """Return whether the replica id `replica` of `group` is obsolete on this node: that replica
-        was removed, or the node has had a replica of the group with a higher id.
+        """Return whether the replica id `replica` of `group` is obsolete on this node. It is
+        obsolete if that replica was removed, or if the node has had a newer replica (a higher id)
+        of the group.
         """
         present = self.by_group.get(group)
         known = self.retired.get(group, 0) if present is None else present.replica - 1

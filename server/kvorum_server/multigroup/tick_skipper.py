@@ -80,7 +80,8 @@ class TickSkipper:
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming ticks that have no work.
+        """The number of upcoming timer ticks that have no work, so that the node may sleep through
+        them.
 
         A tick in which this node sends heartbeats is never skipped. A node that leads no group is
         normally woken by a heartbeat before its sleep ends.
@@ -101,7 +102,9 @@ class TickSkipper:
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 
     def skip(self, ticks: int) -> None:
-        """Count `ticks` skipped ticks. Each replica catches up when it next handles an event."""
+        """Add `ticks`, the timer ticks that the idle node slept through, to the node's tick count.
+        Each replica updates its timers when it next handles an event.
+        """
         self._replicas.ticks += ticks
         self._membership.advance(ticks)
 

@@ -126,7 +126,9 @@ class WatchManager:
     def _check(
         self, connection: int, watcher: ConnectionWatches, created: WatchCreate
     ) -> Error | None:
-        """Return why a watch cannot be created, or None. ``serve`` reports a missing group."""
+        """Return the error with which to reject the watch request `created`, or None if it is
+        accepted. Whether the watched Raft group is on this node is checked later, by ``serve``.
+        """
         denied = self._access.check_watch(connection, watcher.identity, created)
         if denied is not None:
             return denied
@@ -310,7 +312,8 @@ class WatchManager:
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _is_cut_off(self, group: GroupId, now: int) -> bool:
-        """Return whether the replica may be so stale that its watches should move to another node.
+        """Return whether this node's replica of `group` may be so far behind the leader that its
+        watches should move to another node.
 
         Otherwise clients would mistake the silence for an absence of changes.
         """

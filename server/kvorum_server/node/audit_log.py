@@ -22,10 +22,14 @@ WAITING_MAX = 10_000
 
 
 class AuditLog:
-    """An open audit log. ``failed`` is called with the reason when writes start to fail."""
+    """Writes audit records to a file from a background thread. The callback ``failed`` is called
+    with the reason when writes start to fail.
+    """
 
     def __init__(self, path: Path, node: str, failed: Callable[[str], object]) -> None:
-        """Open the file and start the writer thread. Raise StorageError if it is not writable."""
+        """Open the audit log file `path` and start the writer thread. Raise StorageError if the
+        file is not writable.
+        """
         self._path = path
         self._node = node
         self._failed = failed
@@ -79,7 +83,7 @@ class AuditLog:
             self.lost += 1
 
     def close(self) -> None:
-        """Write the queued lines and stop the thread."""
+        """Write the queued audit records to the file, and stop the writer thread."""
         self._lines.put(None)
         self._thread.join()
 

@@ -11,7 +11,8 @@ from kvorum_proto.net.tls import Tls
 
 @dataclass(frozen=True, slots=True)
 class Validity:
-    """The validity periods of a node's certificate and its CA, in Unix time; 0 = none.
+    """The validity periods of a node's certificate and of its CA, as Unix times. A time is 0 if
+    there is no such certificate.
 
     The CA is the one that expires first among the signer and the CAs above it.
     """
@@ -24,7 +25,9 @@ class Validity:
 
 
 class Certificates:
-    """Describes the certificate in use, which during a renewal may not be the one on disk."""
+    """Reports the validity periods of the TLS certificate that the node is using. During a renewal,
+    that certificate may differ from the one on disk.
+    """
 
     def __init__(self, tls: Tls | None) -> None:
         self._tls = tls
@@ -49,7 +52,9 @@ class Certificates:
 
 
 def _parse(chain: bytes, ca: bytes) -> Validity:
-    """Return the validity of the PEM certificate `chain` and its `ca`, or raise ValueError."""
+    """Return the validity periods of the first certificate in `chain` and of its CA. `chain` and
+    the CA certificates `ca` are in PEM format. Raise ValueError if either cannot be parsed.
+    """
     own, *links = x509.load_pem_x509_certificates(chain)
     above = {one.subject: one for one in links}
     above |= {one.subject: one for one in x509.load_pem_x509_certificates(ca)}

@@ -47,7 +47,8 @@ class LargestMessages:
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """A limit on one option that depends on other options. ``of`` computes the limit.
+    """A minimum or maximum for one server option that depends on other options. The function in the
+    field ``of`` computes it.
 
     ``reason`` explains why the limit is needed.
     """
@@ -172,7 +173,9 @@ def clamp(
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """Clamp the options to `bounds`, in order. Return the new config and a note for each change."""
+    """Adjust the options in `config` to the limits `bounds`, in order. `nearest` is ``min`` for
+    upper limits and ``max`` for lower ones. Return the new config and a message for each change.
+    """
     notes = []
     for bound in bounds:
         name, configured = bound.option, getattr(config, bound.option)

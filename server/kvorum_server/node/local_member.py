@@ -28,7 +28,9 @@ from kvorum_server.types import FEATURE_LEVEL, Contact, NodeId
 
 
 class LocalMember:
-    """This node's membership state. ``random_bits`` generates the process and cluster ids."""
+    """This node's view of its own cluster membership, including its address and its peers.
+    ``random_bits`` generates the random ids of this process and of a new cluster.
+    """
 
     def __init__(
         self,
@@ -189,7 +191,9 @@ class LocalMember:
         return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
-        """Return the address to register for this node, or an empty string if not a member."""
+        """Return the address that the cluster's member list should have for this node, or an empty
+        string if this node is not a member.
+        """
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
 
@@ -197,8 +201,8 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        """Whether this is the one initial node that creates the new cluster, by writing the record
-        of its initial members and settings.
+        """Whether this node is the one that creates the new cluster. Exactly one of the initial
+        nodes does so, by writing the record of the initial members and settings.
         """
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper

@@ -55,7 +55,8 @@ class LogWriter:
             self._write()
 
     def tick(self, now: float) -> None:
-        """Retry appends that failed on a full disk. When idle, record how far the log is synced.
+        """Retry the appends to the write-ahead log that failed because the disk was full. If the
+        log is idle, append a record that states the position up to which it is synced.
 
         That record (a *claim*) lets recovery distinguish an interrupted write from corruption of
         acknowledged data.
@@ -76,7 +77,9 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no write or sync is pending, and the log records how far it has been synced."""
+        """Whether the write-ahead log is idle: no write or sync is pending, and the record that
+        states its synced position has been written.
+        """
         return self._has_claimed and not (self._is_syncing or self._writes)
 
     def _write(self) -> None:
@@ -94,7 +97,9 @@ class LogWriter:
         self._sync([self._writes.popleft().number for _ in range(count)][-1])
 
     def _append(self, count: int) -> None:
-        """Append the oldest `count` queued writes to the log, or none if NoSpaceLeft is raised."""
+        """Append the oldest `count` queued writes to the write-ahead log. If the disk is full,
+        raise NoSpaceLeft and append none of them.
+        """
         oldest = itertools.islice(self._writes, count)
         self._wal.append([record for write in oldest for record in write.records])
 

@@ -487,7 +487,7 @@ class Node:
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
-        """Sync the log. Runs in the sync thread."""
+        """Sync the write-ahead log to disk and record the duration. Runs in a background thread."""
         begun_at = time.perf_counter()
         self.core.wal.sync()
         self._instruments.syncs.observe(time.perf_counter() - begun_at)

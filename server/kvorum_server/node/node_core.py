@@ -79,7 +79,9 @@ class Driver(Protocol):
         ...
 
     def dial(self, address: str) -> None:
-        """Maintain a stream to `address`, following the schedule of ``Dialling``."""
+        """Connect to the peer at `address`, and reconnect whenever the stream ends. The
+        ``Dialling`` class decides when to retry.
+        """
         ...
 
     def expelled(self, reason: str) -> None:
@@ -173,7 +175,9 @@ class NodeCore:
         self.peers.refresh()
 
     def stop(self) -> None:
-        """Transfer leadership of all groups and stop admitting requests."""
+        """Begin the node's shutdown: transfer the leadership of all its Raft groups to other nodes,
+        and stop accepting requests.
+        """
         self.post(Stopping())
 
     def hello(self) -> ServerHello:
@@ -343,7 +347,9 @@ class NodeCore:
             self._usable_bytes = self.engine.usable_bytes(self.free_bytes)
 
     def _check_addresses(self) -> None:
-        """Report this node's address if it has changed, and dial members that have moved."""
+        """Have the cluster's member list updated if this node's address has changed. Also connect
+        to the members whose addresses have changed.
+        """
         address = self.member.address()
         if address:
             _, known = self.manager.directory.addresses()[self.manager.identity]
@@ -357,7 +363,9 @@ class NodeCore:
         self.peers.refresh()
 
     def _is_taken(self, address: str) -> bool:
-        """Return whether another member uses, or may still use, `address`."""
+        """Return whether another cluster member uses `address`. Shortly after startup, also return
+        True if a member that is registered at `address` has not connected yet.
+        """
         for identity, (name, known) in self.manager.directory.addresses().items():
             if known == address and identity != self.manager.identity:
                 hello = self.peers.hellos.get(identity)

@@ -159,7 +159,9 @@ class Server:
         self._listener.close_revoked()
 
     def begin_shutdown(self) -> None:
-        """Report NOT_SERVING, and ask gRPC clients to start their calls elsewhere."""
+        """Set the gRPC health status to NOT_SERVING, and send GOAWAY so that gRPC clients start new
+        calls on other nodes.
+        """
         self.health.stop()
         self.http2.begin_shutdown()
 
@@ -182,7 +184,9 @@ def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
 
 
 def unary(handler: UnaryHandler) -> Handler:
-    """Adapt a unary handler to the stream interface."""
+    """Wrap the unary RPC `handler` in a stream handler, which reads one request from the stream and
+    writes the response to it.
+    """
 
     async def handle(context: ServicerContext) -> None:
         request = await context.read()
@@ -193,7 +197,9 @@ def unary(handler: UnaryHandler) -> Handler:
 
 
 def download(handler: DownloadHandler) -> Handler:
-    """Adapt a server-streaming handler to the stream interface."""
+    """Wrap the server-streaming RPC `handler` in a stream handler, which reads one request from the
+    stream and passes it to `handler`.
+    """
 
     async def handle(context: ServicerContext) -> None:
         request = await context.read()

@@ -22,7 +22,9 @@ class SlowRequests:
         self._suppressed = 0
 
     def check(self, answered: Sequence[Served], now: float) -> None:
-        """Log the slow requests among `answered`, which were answered at `now`."""
+        """Log each request in `answered` whose latency reached the slow request threshold. `now` is
+        the time at which the responses were sent.
+        """
         if self._limit_seconds:
             for served in answered:
                 if now - served.arrived_at >= self._limit_seconds:
@@ -70,7 +72,8 @@ def stages(served: Served, now: float) -> dict[str, float]:
 
 
 def key_of(example: Submission | Query) -> str:
-    """Return the key of a request or the start of its range, or an empty string.
+    """Return the key of the request `example`, or the first key of its range, shortened for
+    logging. Return an empty string if the request has no key.
 
     >>> from kvorum_proto.command_pb2 import Get, Put
     >>> key_of(Query(get=Get(key=b"orders/7"))), key_of(Submission(put=Put(key=b"\\xff")))

@@ -101,7 +101,9 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
 
 
 def address_warning(config: Config, address: str) -> str | None:
-    """Return a warning if the node listens on another IP address than it advertises, or None."""
+    """Return a warning if the node's listen address and its advertised `address` have different IP
+    addresses. Otherwise return None.
+    """
     hosts = [split_address(each)[0] for each in (config.listen, address)]
     if hosts[0] == hosts[1] or not all(map(is_literal, hosts)) or is_wildcard(config.listen):
         return None

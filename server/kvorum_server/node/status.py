@@ -231,7 +231,9 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:
-    """Return the members of the current configuration, ordered by replica id."""
+    """Return the status (role and replication progress) of each replica in a Raft group's current
+    configuration, ordered by replica id.
+    """
     configuration = status.configuration
     return [
         ReplicaStatus(

@@ -24,7 +24,7 @@ LAG_WINDOW_SECONDS = 10.0
 
 
 class TickClock:
-    """The tick schedule of one node.
+    """Schedules a node's periodic timer ticks, and measures how late they run.
 
     >>> clock = TickClock(tick_seconds=0.025, stall_seconds=0.25, now=100.0)
     >>> clock.tick(100.0), clock.next_at
@@ -67,7 +67,8 @@ class TickClock:
 
     def tick(self, now: float) -> bool:
         """Record a timer tick at `now` and schedule the next one. Return False if the tick is so
-        late that the process must have stalled, but never twice in a row.
+        late that the process must have stalled, else True. The tick after a stall always returns
+        True.
         """
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at

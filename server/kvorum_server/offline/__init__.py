@@ -44,7 +44,9 @@ class ToolOptions(argparse.ArgumentParser):
         super().__init__(prog=f"kvorum-server {tool}", description=description, allow_abbrev=False)
 
     def error(self, message: str) -> NoReturn:
-        """Raise ConfigError instead of exiting."""
+        """Raise ConfigError with `message` when the command line is invalid. This overrides
+        argparse, which would exit the process.
+        """
         raise ConfigError(f"{message}; see '{self.prog} --help'")
 
 
@@ -60,7 +62,9 @@ def report_error(line: str, code: int) -> int:
 
 
 def run(tool: str, arguments: Sequence[str]) -> int:
-    """Run a tool from ``TOOLS`` and return its exit code."""
+    """Run the offline ``kvorum-server`` subcommand `tool`, such as ``verify``, and return its exit
+    code. ``TOOLS`` lists the subcommands.
+    """
     failure_code = 2 if tool == "verify" else 1
     try:
         code = importlib.import_module(TOOLS[tool]).main(arguments)

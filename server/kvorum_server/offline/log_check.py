@@ -28,7 +28,8 @@ from kvorum_server.types import FEATURE_LEVEL, Configuration, Entry, EntryKind, 
 
 @dataclass(slots=True)
 class LogCheck:
-    """The contents of a log and the problems found in it.
+    """Reads and verifies a stopped node's write-ahead log, and holds its contents and the problems
+    found.
 
     ``replicas`` is empty if the log is corrupt, because the replica states are then unknown.
     ``locations`` maps each entry to the file and offset of its record.
@@ -44,7 +45,9 @@ class LogCheck:
     entries: int = 0
 
     def run(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> None:
-        """Read the whole log and add corruption to ``findings``. Raise NewerFormat or OSError."""
+        """Read the whole write-ahead log, and add any corruption to ``findings``. Raise NewerFormat
+        if a log file's format is too new for this release, or OSError if a file cannot be read.
+        """
         self.reading.on_record = self._check_record
         try:
             self.files = self.reading.read(disk, advanced)

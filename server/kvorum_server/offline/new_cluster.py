@@ -175,7 +175,7 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
-    """Return False if `replica` is a non-voter that has never received data, else True."""
+    """Return whether `replica` is a voter or has ever received data from its Raft group."""
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 

@@ -34,7 +34,8 @@ class EntryName:
 
     @classmethod
     def parse(cls, word: str) -> "EntryName":
-        """Parse ``GROUP:INDEX:CHECKSUM``.
+        """Parse the command-line argument `word`, which identifies a log entry as
+        ``GROUP:INDEX:CHECKSUM``.
 
         >>> EntryName.parse("1:17:00c0ffee")
         EntryName(group=1, index=17, checksum=12648430)
@@ -48,7 +49,9 @@ class EntryName:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the subcommand and return 0 on success."""
+    """Run ``kvorum-server recover``, which skips a log entry or creates a new cluster from one
+    surviving node. Return 0 on success.
+    """
     options = ToolOptions(
         "recover",
         "Skip an entry that cannot be applied, or create a new cluster from one survivor.",

@@ -130,7 +130,9 @@ class Restore:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the subcommand, printing progress and then a summary as JSON lines."""
+    """Run ``kvorum-server restore``, and print its progress and a summary as JSON lines. Return the
+    exit code.
+    """
     try:
         restored = restore(_parse_arguments(arguments), _print_progress)
     except (BackupError, RestoreError) as error:

@@ -137,8 +137,8 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Verify every stored key-value pair of the replica, and periodically call `advanced` with
-        the number verified.
+        """Verify every stored key-value pair of the replica. The progress callback `advanced` is
+        called periodically with the number of pairs verified so far.
 
         Raise EngineDamage if the engine cannot read a row.
         """

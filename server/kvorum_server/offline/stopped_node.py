@@ -24,7 +24,8 @@ from kvorum_server.storage.wal import WriteAheadLog
 
 @contextmanager
 def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
-    """Lock and read the log of a stopped node, without changing it.
+    """Lock and read the write-ahead log in the data directory `data` of a stopped node, without
+    changing it. Yield the log's directory and its verified contents.
 
     Raise ToolError if the log is corrupt, or ConfigError if there is none.
     """

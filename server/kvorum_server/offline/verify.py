@@ -50,7 +50,7 @@ _COPIED = ("CURRENT", "rocksdict-config.json")
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run the subcommand. Return 0 on success, or 1 if corruption was found."""
+    """Run ``kvorum-server verify``. Return 0 on success, or 1 if corruption was found."""
     options = ToolOptions("verify", "Check a data directory without changing it.")
     options.add_argument("--data", type=path_of, required=True, help="Directory of a stopped node.")
     options.add_argument(
@@ -72,7 +72,8 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def parse_entry_position(word: str) -> tuple[GroupId, int]:
-    """Parse ``GROUP:INDEX``.
+    """Parse a command-line argument of the form ``GROUP:INDEX`` into a Raft group id and a log
+    index.
 
     >>> parse_entry_position("1:17")
     (1, 17)
@@ -139,7 +140,8 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
 
 @contextmanager
 def state_of(data: Path) -> Iterator[Engine]:
-    """Open the RocksDB state of a stopped node read-only. Raise EngineDamage on failure.
+    """Open the RocksDB database of a stopped node in read-only mode, and yield it. Raise
+    EngineDamage if it cannot be opened.
 
     The engine is empty if there are no state files.
     """
@@ -238,7 +240,8 @@ def _has_state(directory: Path) -> bool:
 
 @contextmanager
 def _shadow(directory: Path) -> Iterator[Path]:
-    """Yield a temporary directory with links to the files in `directory`.
+    """Yield a temporary directory that mirrors the RocksDB `directory` through symbolic links and a
+    few copied files.
 
     RocksDB and its binding create files even when opened read-only, and these must not go into the
     data directory.

@@ -55,7 +55,9 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 class MalformedFrame(ValueError):
-    """A peer sent bytes that are not a valid frame. Its stream is closed."""
+    """A peer sent a message (frame) that cannot be decoded or is invalid. The stream to that peer
+    is then closed.
+    """
 
 
 def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
@@ -84,7 +86,9 @@ def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
 
 
 def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
-    """Parse a frame without decoding its envelopes. Raise MalformedFrame."""
+    """Parse the bytes from a peer as a PeerFrame protobuf, without converting the Raft messages in
+    it. Raise MalformedFrame if `data` is not a valid PeerFrame.
+    """
     try:
         return peer_pb2.PeerFrame.FromString(data)
     except DecodeError as error:
@@ -92,12 +96,16 @@ def parse_frame(data: bytes) -> peer_pb2.PeerFrame:
 
 
 def decode_frame(data: bytes) -> tuple[Envelope, ...]:
-    """Decode the envelopes of a frame. Raise MalformedFrame."""
+    """Return the Raft messages in the encoded PeerFrame `data`, each as an ``Envelope``. Raise
+    MalformedFrame if the frame cannot be parsed or a message is invalid.
+    """
     return envelopes_of(parse_frame(data))
 
 
 def envelopes_of(frame: peer_pb2.PeerFrame) -> tuple[Envelope, ...]:
-    """Decode the envelopes of a parsed frame. Raise MalformedFrame."""
+    """Return the Raft messages in the parsed `frame`, each as an ``Envelope``. Raise MalformedFrame
+    if a message is invalid.
+    """
     envelopes: list[Envelope] = []
     if frame.HasField("heartbeat_requests"):
         envelopes += _decode_requests(frame.heartbeat_requests)
@@ -116,7 +124,9 @@ def _encode_envelope(envelope: Envelope, proto: peer_pb2.Envelope) -> None:
 
 
 def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
-    """Convert a protobuf envelope to an ``Envelope``. Raise MalformedFrame."""
+    """Convert `proto` to an ``Envelope``: a message with its Raft group, sender and recipient.
+    Raise MalformedFrame if the message is missing, of an unknown type, or invalid.
+    """
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame(
@@ -276,7 +286,9 @@ def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
 
 
 def _plain(value_type: type[Any]) -> tuple[Any, Any]:
-    """Return the encoder and decoder for a message with the same scalar fields as its protobuf."""
+    """Return the functions that convert the message class `value_type` to and from its protobuf.
+    Both must have the same fields, and all fields must be scalars.
+    """
     names: tuple[str, ...] = value_type.__match_args__
 
     def encode(message: Any, proto: Any) -> None:

@@ -35,7 +35,9 @@ class Removed(HandshakeRejected):
 
 
 class NotExpected(HandshakeRejected):
-    """A temporary rejection: an operator can still admit the other node."""
+    """A peer's handshake is rejected for now. It can succeed later, for example after an operator
+    has added that node to the cluster.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +109,9 @@ class LocalNode:
 
 
 def position(message: LogPosition) -> tuple[int, int]:
-    """Return a log position as a comparable tuple."""
+    """Return a position in the write-ahead log as a (file number, offset) tuple, for
+    comparisons.
+    """
     return message.segment, message.offset
 
 
@@ -328,7 +332,9 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether `identity` is a known member, and has `name` if one is given."""
+    """Return whether the node with the id `identity` is a cluster member, according to this node's
+    data `own`. If `name` is given, the member must also have that name.
+    """
     if own.bootstrap is None:
         return False
     return any(

@@ -111,7 +111,9 @@ class PeerConnections:
                 dialling.ended(await self._dial_once(contact))
 
     async def _dial_once(self, contact: Contact) -> NodeId:
-        """Dial and run one stream. Return the peer's identity, or 0 if it was not established."""
+        """Connect to the peer `contact`, and exchange messages until the stream ends. Return the
+        peer's node id, or 0 if the connection or the handshake failed.
+        """
         try:
             stream = await self._open(contact.address)
         except StreamBroken as broken:
@@ -157,7 +159,9 @@ class PeerConnections:
     # --- Accepting ---
 
     async def accept(self, context: ServicerContext) -> None:
-        """Handle ``Peer.Exchange``."""
+        """Serve the ``Peer.Exchange`` RPC, a stream that another node has opened: perform the
+        handshake, then exchange messages until the stream ends.
+        """
         task = asyncio.current_task()
         assert task is not None
         self._accepted.add(task)
@@ -190,7 +194,9 @@ class PeerConnections:
     async def _exchange(
         self, peer: PeerHello, transport: AnyStream | ServicerContext
     ) -> StreamDecision:
-        """Exchange messages until the stream ends, and return the status to close it with."""
+        """Exchange messages with `peer` until the stream ends. Return the gRPC status and the
+        reason with which to close the stream.
+        """
         stream = self.streams.begin(peer)
         decisions: list[StreamDecision] = []
         self._transports[peer.identity] = transport

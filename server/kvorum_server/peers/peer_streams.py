@@ -72,7 +72,9 @@ class LocalPeer(Protocol):
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
-        """Return the nodes to connect to. `connected` is the number of peers connected now."""
+        """Return the peers that this node should connect to. `connected` is the number of peers
+        connected now. Without a majority, the result also includes all configured addresses.
+        """
         ...
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
@@ -115,7 +117,9 @@ class PeerStream(QueuedStream[Packet]):
         """Whether the peer ended the stream."""
 
     def receive(self, data: bytes) -> None:
-        """Handle a frame. Raise MalformedFrame or RejectedByPeer."""
+        """Handle the encoded PeerFrame `data` from the peer. Raise MalformedFrame if it is invalid,
+        or RejectedByPeer if it reports that the peer rejects this node.
+        """
         self._receive(self.peer.identity, data)
 
     def receive_end(self) -> None:
@@ -129,7 +133,7 @@ class PeerStream(QueuedStream[Packet]):
 
 
 class Dialling:
-    """The retry schedule for maintaining a stream to one address.
+    """Decides when to connect, and reconnect, to the peer at one address.
 
     A node that should be dialled but is not also dials, soon after startup and then periodically,
     because its peers may have a wrong address for it. The driver sleeps for :meth:`pause`, dials
@@ -147,7 +151,9 @@ class Dialling:
         """How long to wait for the peer to dial, if dialling is its responsibility."""
 
     def pause(self) -> float | None:
-        """Return the seconds until the next connection attempt, or None to stop dialling."""
+        """Return the seconds to wait before the next connection attempt. Return None if this node
+        should no longer connect to the address.
+        """
         if self._backoff:
             backoff, self._backoff, self._wanted = self._backoff, 0.0, None
             return backoff * self._random()
@@ -344,7 +350,8 @@ class PeerStreams:
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate the handshake frame `first` of an incoming connection and return the decision.
+        """Validate `first`, the handshake message of an incoming peer connection. Return whether
+        the stream is established and, if it is rejected, the reason.
 
         Unless the decision has a ``status``, the caller replies with :meth:`answer`.
 
@@ -522,7 +529,8 @@ class PeerStreams:
         )
 
     def _record_move(self, address: str, hello: PeerHello) -> None:
-        """Record that the member that sent `hello` is now at `address`, and start dialling it.
+        """Record that the member that sent the handshake `hello` has moved to `address`, and start
+        connecting to it there.
 
         The address was previously unknown or belonged to another node.
         """
@@ -552,7 +560,8 @@ class PeerStreams:
             self._rejected_by_peer(peer, hello.removal)
 
     def _rejected_by_peer(self, name: str, reason: str) -> None:
-        """Handle a rejection by a peer.
+        """Log that the peer `name` has rejected this node's handshake, and stop this node if
+        necessary.
 
         A node without a cluster stops. A member stops only if most peers reject it and none is
         connected, so that an outsider cannot stop a healthy member.

@@ -252,7 +252,9 @@ class CatalogMachine:
         return results
 
     def _execute(self, submission: Submission, index: int) -> Error | None:
-        """Run one command. Return its error, or None on success."""
+        """Apply the command `submission` to the cluster's metadata. Return an Error if it is
+        rejected, or None on success.
+        """
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
@@ -333,7 +335,9 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """Apply a command that changes members or placements. Raises CatalogRejection."""
+        """Apply a command that changes the cluster's members or replica assignments. Raise
+        CatalogRejection if the change is not allowed in the cluster's current state.
+        """
         roster = self.roster
         match submission.WhichOneof("command"):
             case "set_member":

@@ -21,7 +21,8 @@ Targets = Mapping[GroupId, Sequence[NodeId]]
 def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
-    """Return the nodes to spread partitions over, ordered by identity.
+    """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
+    They are ordered by node id.
 
     `able` are the nodes that are connected and have free disk space. `lost` are those that have
     been absent for too long.
@@ -70,8 +71,8 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """Return the next commands that move replicas towards the nodes in `targets`. At most
-    `moves_max` groups are moving at a time.
+    """Return the next commands that move replicas to their target nodes. `targets` lists those
+    nodes for each Raft group. At most `moves_max` groups have a move in progress at a time.
 
     Groups that must leave a node come first. A moving group is not changed again unless one of its
     target nodes has become unusable. A group without a connected quorum is skipped and does not

@@ -67,7 +67,8 @@ def distance(token: int, node: RingNode) -> float:
 def divide_by_weight(
     total: float, weights: Mapping[K, int], capacity: Mapping[K, float]
 ) -> dict[K, float]:
-    """Divide `total` by `weights`, giving no key more than its capacity in `capacity`.
+    """Split `total` among the keys of `weights` in proportion to their weights, and return the
+    shares. No key gets more than its limit in `capacity`.
 
     >>> divide_by_weight(12, {"a": 1, "b": 1, "c": 4}, {"a": 6, "b": 6, "c": 6})
     {'c': 6, 'a': 3.0, 'b': 3.0}

@@ -126,7 +126,7 @@ class Roster:
     # --- Commands ---
 
     def add(self, command: AddMember) -> None:
-        """Allow a node of this name to join."""
+        """Allow the node named in `command` to join the cluster."""
         member = self.named(command.name)
         if member is not None and not member.leaving_since:
             raise CatalogRejection(f"{command.name} is a member already, at {member.address}")
@@ -309,7 +309,9 @@ class Roster:
         member.draining = True
 
     def _check_capacity_without(self, member: MemberInfo) -> None:
-        """Raise CatalogRejection if too few nodes remain to hold the partitions of `member`."""
+        """Raise CatalogRejection if, without `member`, there would be fewer nodes available than a
+        partition has replicas.
+        """
         others = sum(
             not other.learner and not other.draining and other.identity != member.identity
             for other in self._staying()
@@ -378,7 +380,9 @@ class Roster:
                 self._finish_removal(member, version)
 
     def recover(self, command: RecoverCluster, version: int) -> None:
-        """Reduce the cluster to one survivor and its groups, after a permanent quorum loss."""
+        """Make the surviving node in `command` the only cluster member, and the only replica of the
+        Raft groups in `command`. Used after a permanent loss of quorum.
+        """
         survivor = MemberInfo()
         survivor.CopyFrom(command.survivor)
         self.removed.update(self.members)

@@ -108,7 +108,9 @@ class ReplicaBase:
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
-        """Return the snapshot metadata for the applied state."""
+        """Return the metadata for a snapshot of this replica's current state: the last applied
+        index and term, the group's clock, and the Raft configuration.
+        """
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
@@ -175,7 +177,7 @@ class ReplicaBase:
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return a record of this replica's state change `name`, such as "replica removed", for the
-        server's log output.
+        """Return a record for the server's log output that describes a state change of this
+        replica. `name` is the event, such as "replica removed".
         """
         return Transition(name, self.group, self.replica, details)

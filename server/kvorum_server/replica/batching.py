@@ -82,7 +82,9 @@ class Batch:
     """The time in seconds at which the entry was created; used for metrics."""
 
     def payload(self) -> bytes:
-        """Return the payload of the entry."""
+        """Return the payload of the Raft log entry for this batch: its encoded commands,
+        concatenated.
+        """
         return b"".join(self.encoded)
 
 
@@ -106,7 +108,8 @@ def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
 
 
 def retry_after_ms(backlog: float) -> int:
-    """Return the retry delay for a rejected client: about the time to clear the backlog.
+    """Return the milliseconds that a client should wait before it retries a request that was
+    rejected because of overload. This is about the time that the node needs for its queued work.
 
     `backlog` is the queued work as a multiple of the node's queue limit.
 
@@ -132,7 +135,7 @@ def admit(
     from_node: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
-    """Parse and validate `commands`, an encoded CommandBatch. `ids` has one id for each command.
+    """Parse and validate the encoded CommandBatch `commands`. `ids` holds their request ids.
 
     Args:
         disk_full_reason: If set, only ``FREEING_COMMANDS`` are accepted.
@@ -191,9 +194,9 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set the ``must_yield`` flag on some of the client commands `submissions`, and return all of
-    them as an encoded batch. `positions` holds the indexes of the commands to flag. A flagged
-    command fails with LOCKED, because an earlier request is waiting for its keys.
+    """Set the ``must_yield`` flag on the commands at the indexes `positions` in `submissions`, and
+    return the whole list as an encoded batch. A flagged command fails with LOCKED, because an
+    earlier request is waiting for the same keys.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.

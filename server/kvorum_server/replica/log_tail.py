@@ -28,7 +28,9 @@ class LogTail:
         self._last_index = start[0]
 
     def add(self, entry: Entry) -> None:
-        """Store the next applied entry."""
+        """Append `entry`, which the replica has just applied, to this on-disk copy of the
+        Raft log.
+        """
         assert entry.index == self._last_index + 1, "the tail must be contiguous"
         self._overlay.put(self._key(entry.index), encode_entries((entry,)))
         self._last_index = entry.index
@@ -38,7 +40,8 @@ class LogTail:
         return self._start[0] <= index < self._last_index
 
     def after(self, index: int, bytes_max: int) -> tuple[int, tuple[Entry, ...]]:
-        """Return the term at `index` and the entries after it, limited to `bytes_max`.
+        """Return the term of the log entry at `index`, and the entries that follow it, up to a
+        total size of `bytes_max`.
 
         At least one entry is returned, even if it is larger.
         """
