@@ -514,7 +514,10 @@ def _write(
 
 
 def _write_temporary(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:
-    """Write a temporary file next to `path`; it is private from the moment of creation."""
+    """Write `content` to a temporary file next to `path`, and return the temporary file's path.
+
+    Only its owner can read the file until it gets the permissions `mode`.
+    """
     descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     written = Path(name)
     undo.callback(written.unlink, missing_ok=True)

@@ -123,7 +123,10 @@ class Settings:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment variables that give a child process the same cluster and namespace."""
+        """The connection settings as environment variables, for passing to a child process.
+
+        With them, the child uses the same cluster and namespace.
+        """
         paths = {name: getattr(self, field) for field, name in TLS_VARIABLES.items()}
         paths[PASSWORD_FILE_VARIABLE] = self.password_file
         given = {
@@ -143,7 +146,7 @@ class Settings:
 
 
 def settings() -> Settings:
-    """Return the settings of the current command."""
+    """Return the global options, such as ``--endpoints``, of the running CLI command."""
     root = click.get_current_context().find_root()
     return root.obj if isinstance(root.obj, Settings) else Settings()
 
@@ -201,7 +204,9 @@ def open_client(
 
 
 def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
-    """Return the user, and its password or password file; prompt for the password if necessary.
+    """Return `(user, password, password_file)` for the global options `chosen`.
+
+    Prompt for the password if necessary.
 
     None leaves a value to the environment variables.
     """
@@ -394,7 +399,7 @@ class UserPath(click.Path):
 
 
 class Number(_IntegerType):
-    """An integer within inclusive bounds."""
+    """A click type for an integer from `least` to `most`, inclusive."""
 
     name = "integer"
 

@@ -45,7 +45,7 @@ W = TypeVar("W")
 
 
 class Blocking(Generic[A_co]):
-    """Base class of the blocking wrappers."""
+    """Base class of the wrappers that give an async SDK object a blocking interface."""
 
     def __init__(self, original: A_co, thread: LoopThread) -> None:
         self._original = original
@@ -56,7 +56,10 @@ class Blocking(Generic[A_co]):
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
-    """Return the async object, unwrapping `given` if it is a blocking wrapper."""
+    """Return the async object inside the blocking wrapper `given`.
+
+    If `given` is not a wrapper, return it unchanged.
+    """
     return given._original if isinstance(given, Blocking) else given
 
 
@@ -163,7 +166,10 @@ def plain(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]: ...
 @overload
 def plain(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]: ...
 def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Create a wrapper that calls the non-async `method` in the event loop's thread and waits."""
+    """Create a blocking wrapper for `method`, a method that is not a coroutine.
+
+    The wrapper calls `method` in the event loop's thread and waits for the result.
+    """
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
         async def awaited() -> Any:
@@ -215,8 +221,10 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
 
 
 class _Block:
-    """The state of one `with` block on a blocking wrapper: whether it was entered and exited. It
-    ensures that the exit code runs exactly once, even if a signal interrupts the block.
+    """Tracks whether a `with` block on a blocking wrapper has been entered and exited.
+
+    This ensures that the wrapped object's `__aexit__` runs exactly once, even if a signal
+    interrupts the block.
     """
 
     __slots__ = ("dropped", "has_entered", "has_left", "where")
@@ -233,8 +241,9 @@ _begun = threading.local()
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
-    """Return `(type, error, traceback)` for a `CancelledError`. These are passed as the exit
-    arguments of a `with` block if a signal interrupted its `__enter__` or `__exit__`.
+    """Return `__aexit__` arguments that report a `CancelledError`.
+
+    They are used if a signal interrupted the `__enter__` or `__exit__` of a blocking wrapper.
     """
     error = asyncio.CancelledError("interrupted by a signal")
     return type(error), error, None
@@ -259,8 +268,9 @@ _exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
 
 
 class _Exit:
-    """A descriptor that implements `__exit__` for blocking context managers, so that the exit code
-    runs even if a signal such as Ctrl-C interrupts the call.
+    """A descriptor that implements `__exit__` for blocking context managers.
+
+    It ensures that the cleanup runs even if a signal such as Ctrl-C interrupts the call.
 
     A `with` statement looks up `__exit__` before entering, calls it after the block, and then drops
     it. If a signal handler raises at the very start of that call, none of it runs. A weak reference
@@ -305,7 +315,7 @@ class BlockingContext(Blocking[C_co]):
             error: BaseException | None,
             traceback: TracebackType | None,
         ) -> bool | None:
-            """Exit the block. This stub is for type checkers; `_Exit` implements the method."""
+            """Exit the `with` block. Declared only for type checkers; `_Exit` implements it."""
 
     else:
         __exit__ = _Exit()
@@ -377,7 +387,10 @@ class BlockingIterator(Iterator[T]):
             self._fetch_page()
 
     def _fetch_page(self) -> None:
-        """Fetch the next page. Several threads may wait for the same fetch."""
+        """Fetch the next page of items from the wrapped async iterator.
+
+        Several threads may wait for the same fetch.
+        """
         original = self._original
         if original is None:
             raise StopIteration

@@ -124,7 +124,10 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 
 
 def _save(file: Path, part: Path, source: str, without: tuple[int, ...]) -> BackupSummary:
-    """Write the backup to the temporary file `part` and sync it. Raise Stop or OSError."""
+    """Write a backup to the temporary file `part`, and sync that file to disk.
+
+    Raise Stop if a request to the cluster fails, and OSError if the file cannot be written.
+    """
     with open(part, "xb", opener=private_opener) as opened, _progress_bar("saving") as show:
         summary = call(
             lambda client: client.backup(

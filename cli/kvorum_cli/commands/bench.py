@@ -101,7 +101,10 @@ def bench(
 
 
 def draw_bar(phase: str, share: float, operations: int, per_second: float) -> None:
-    """Redraw the bar on standard error, or erase it if `phase` is empty."""
+    """Redraw the benchmark's progress bar on standard error.
+
+    `phase` is the label of the bar. If the label is empty, erase the bar.
+    """
     if not phase:
         sys.stderr.write("\r\x1b[K")
     else:

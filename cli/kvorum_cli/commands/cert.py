@@ -255,7 +255,10 @@ def _to_revoke(file: Path | None, serial: str | None) -> tuple[str, str]:
 
 
 def _check_not_own(serial: str) -> None:
-    """Raise Stop if this command itself connects with the certificate that has `serial`."""
+    """Raise Stop if `serial` is the serial number of the CLI's own client certificate.
+
+    Revoking that certificate could lock the user out.
+    """
     path = tls_paths(settings())["tls_certificate"]
     if path and importlib.util.find_spec("cryptography") is not None:
         from kvorum_cli.certificates import Certificate, read_certificates

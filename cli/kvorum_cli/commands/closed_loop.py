@@ -47,7 +47,7 @@ def prepared_calls(
     value_bytes: int,
     get_share: float,
 ) -> Iterator[Call]:
-    """Return an endless iterator of calls that cycle through `keys`.
+    """Return an endless iterator of get and put calls for a benchmark, cycling through `keys`.
 
     `get_share` is the fraction of gets, from 0 to 1; the other calls put random values. The result
     is built only from C iterators, for speed.
@@ -67,7 +67,9 @@ async def run_workers(
     counted_errors: tuple[type[Exception], ...],
     samples: Samples,
 ) -> None:
-    """Run one worker per iterator until `seconds` have passed or its calls are exhausted.
+    """Run one benchmark worker for each iterator in `calls_by_worker`, concurrently.
+
+    A worker makes the calls from its iterator until none are left or `seconds` have passed.
 
     Results are added to `samples`. An error in `counted_errors` is recorded as a failure; any other
     error is raised.

@@ -109,7 +109,7 @@ async def query_nodes(
 
 
 def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
-    """Return one `NodeView` per node, sorted by name.
+    """Return the status of each queried node as a `NodeView`, sorted by node name.
 
     `asked` maps each queried address to its status or error, and `names` maps it to a node name.
     """
@@ -264,7 +264,10 @@ async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) ->
 
 
 def _print_compacted(oldest: dict[int, int]) -> None:
-    """Print the result. `oldest` maps each compacted group to its oldest remaining revision."""
+    """Print the result of ``kvorum compact``.
+
+    `oldest` maps each compacted group to its oldest remaining revision.
+    """
     if settings().json:
         write_json({"oldest_revisions": oldest})
     elif not oldest:

@@ -125,8 +125,10 @@ async def _holder(lock: Lock) -> str:
 
 
 def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
-    """Return the environment variables for a command that runs under `held`, a lock or a queue job.
-    They contain its fencing token and the cluster's connection settings.
+    """Return the environment variables for a command that holds a lock or processes a queue job.
+
+    `held` is that lock or job. The variables contain its fencing token and the cluster's connection
+    settings.
     """
     return {TOKEN_VARIABLE: str(held.token), **where.variables}
 

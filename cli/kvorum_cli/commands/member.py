@@ -439,7 +439,10 @@ async def await_change(
 
 
 async def _reasons(client: AsyncClient) -> str:
-    """Return what each group's membership change is waiting for, as reported by its leader."""
+    """Return a message that explains why membership changes have not finished yet.
+
+    The message lists the reason that the leader of each affected Raft group reports.
+    """
     status = await client.cluster_status(timeout=STATUS_SECONDS_MAX)
     reasons = {
         f"group {group.group}: {group.waiting}"

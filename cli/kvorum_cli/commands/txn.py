@@ -179,7 +179,7 @@ def _operation_lines(operation: Operation, answer: OperationResult) -> Iterator[
 
 
 def describe(operation: Operation) -> str:
-    """Describe an operation in txn syntax."""
+    """Format `operation` like a line of ``kvorum txn`` input, without any value."""
     match operation:
         case Put(key=key):
             return f"put {_shown(key)}"

@@ -112,7 +112,7 @@ class Statement:
         return int(word.text)
 
     def end(self) -> None:
-        """Raise a syntax error if any words remain."""
+        """Raise a syntax error if this input line still has unparsed words."""
         if self.words:
             raise self.error(
                 f"{self.words[0].text!r} is not expected here; quote a key or value that contains "
@@ -332,7 +332,10 @@ def _put(statement: Statement) -> Operation:
 
 
 def _range(statement: Statement) -> tuple[bytes | None, bytes | None, bytes | None] | None:
-    """Parse a range as (start, end, prefix), or return None if no range follows."""
+    """Parse ``prefix KEY`` or ``from KEY [to KEY]`` from the next words of `statement`.
+
+    Return `(start, end, prefix)`, or None if the next word is neither keyword.
+    """
     if statement.take_keyword("prefix"):
         return None, None, statement.take("the prefix").data
     if statement.take_keyword("from"):

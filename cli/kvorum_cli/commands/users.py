@@ -461,7 +461,10 @@ async def _proved_name(client: AsyncClient) -> str:
 
 
 def _configured_name(accounts: Accounts) -> str:
-    """Return the user that the local options name, without verifying the password."""
+    """Return the user name from the CLI's login options or client certificate, or "" if none.
+
+    The password is not verified.
+    """
     name, password, file = login_of(settings())
     if name is not None and (password or file or os.environ.get(PASSWORD_VARIABLE)):
         return name if any(one.name == name and one.has_password for one in accounts.users) else ""
@@ -477,7 +480,7 @@ def _configured_name(accounts: Accounts) -> str:
 
 
 async def _make_admin(client: AsyncClient, name: str) -> None:
-    """Give the user the ``admin`` role with all permissions. Idempotent."""
+    """Give the user `name` the ``admin`` role, which has all permissions. Idempotent."""
     await client.add_role(ADMIN)
     await client.grant(ADMIN, prefix=b"", read=True, write=True, capabilities=CAPABILITIES)
     if name in (user.name for user in (await client.accounts()).users):

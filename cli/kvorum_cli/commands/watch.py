@@ -31,7 +31,10 @@ STANDARD_OUTPUT = 1
 
 
 class Place(Number):
-    """A click type: a revision, or a JSON object with one revision per partition."""
+    """A click type for the position at which a watch starts.
+
+    The value is a revision, or a JSON object with one revision per partition.
+    """
 
     def __init__(self) -> None:
         super().__init__(1)
@@ -176,7 +179,10 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Convert a key to an environment variable value, escaped only if it contains a NUL byte."""
+    """Convert `key` to a string that can be stored in an environment variable.
+
+    The key is escaped only if it contains a NUL byte.
+    """
     return escape(key) if b"\x00" in key else os.fsdecode(key)
 
 

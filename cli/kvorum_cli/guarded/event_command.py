@@ -76,9 +76,10 @@ class EventCommand:
         return process.returncode
 
     async def _wait_for(self, waiting: Coroutine[Any, Any, object]) -> None:
-        """Run the coroutine `waiting` to completion, even if the current task is cancelled. The
-        cancellation is recorded and handled later, so that this process keeps forwarding signals to
-        the running command.
+        """Run the coroutine `waiting` to completion, even if the current task is cancelled.
+
+        The cancellation is recorded and handled later, so that this process keeps forwarding
+        signals to the running command.
         """
         task = asyncio.create_task(waiting)
         while not task.done():
@@ -109,7 +110,9 @@ class EventCommand:
                 self._send(number)
 
     def _send(self, number: int) -> None:
-        """Send a signal to the command and its descendants, which share this process group.
+        """Send signal `number` to the child process and each of its descendants.
+
+        They are signalled individually, because they share a process group with this process.
 
         They are stopped first, so that a concurrent fork cannot escape the signal.
         """

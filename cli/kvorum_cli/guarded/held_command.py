@@ -163,8 +163,10 @@ class HeldCommand:
         self._stack = ExitStack()
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
-        """Start the watchdog, a process that kills the command before the lease expires. It runs in
-        its own POSIX session, so signals to this process group do not reach it.
+        """Start the watchdog, a process that kills the user's command before its lease expires.
+
+        The watchdog runs in its own POSIX session, so signals to this process group do not reach
+        it.
         """
         command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._marker]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
@@ -222,8 +224,9 @@ class HeldCommand:
         return "was lost" if held.lost.is_set() else "could not be renewed"
 
     def _allow(self, seconds: float) -> None:
-        """Send the watchdog process a new time at which to kill the command: shortly before the
-        lease expires, which is in `seconds` seconds.
+        """Tell the watchdog process when to kill the user's command.
+
+        The command's lease expires in `seconds`, and the kill time is shortly before that.
         """
         until = watchdog.now() + seconds - self._schedule.kill_at
         assert self._watchdog.stdin is not None, "it was started with a pipe"
@@ -256,7 +259,10 @@ class HeldCommand:
             self._terminal.take_back(group)
 
     async def _end(self) -> None:
-        """Terminate the command and its process group, and wait for them. Idempotent."""
+        """Terminate the user's command and its process group, and wait for them to exit.
+
+        Idempotent.
+        """
         self._variables.close()
         await asyncio.to_thread(self._watchdog.communicate)
         if self._watchdog.returncode not in (0, watchdog.OVERDUE):  # the watchdog was killed

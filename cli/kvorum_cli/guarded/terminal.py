@@ -59,7 +59,10 @@ class Terminal:
             self.lend(group)
 
     def lend(self, group: int) -> bool:
-        """Move `group` to the foreground if this process is there. Return whether it was moved."""
+        """Make process group `group` the terminal's foreground group, and return whether it worked.
+
+        Do nothing if this process is not in the foreground itself.
+        """
         return self._give(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
@@ -76,7 +79,9 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """React to the suspension of the child process group `group` by signal `number`.
+        """Handle a child command that was suspended, for example by Ctrl-Z.
+
+        `group` is the command's process group, and `number` is the signal that suspended it.
 
         If the command needs the terminal, move it to the foreground and resume it. Otherwise print
         `note` and suspend this process group too, so that the shell sees the job as stopped. If

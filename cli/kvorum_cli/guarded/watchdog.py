@@ -38,7 +38,9 @@ def now() -> float:
 
 
 def new_marker() -> str:
-    """Return a unique environment value that identifies one command and its descendants.
+    """Return a unique string with which to find the processes of one command later.
+
+    The command and its descendants inherit the string in an environment variable.
 
     The value starts with the session ID that the command inherits.
     """
@@ -46,8 +48,10 @@ def new_marker() -> str:
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """Terminate process group `group` when the latest deadline read from `pipe` passes, or when the
-    pipe closes. Return the watchdog's exit code: OVERDUE if the deadline passed, else 0.
+    """Terminate process group `group` when a deadline passes or `pipe` closes.
+
+    The parent process sends deadlines on `pipe`, and each replaces the previous one. Return the
+    watchdog's exit code: OVERDUE if the deadline passed, else 0.
     """
     until = math.inf
     while read := _next(pipe, until):
@@ -58,8 +62,9 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Wait for data on `pipe` and return it. The data holds one or more encoded times at which to
-    kill the command. Return b"" if the time `until` passes first or the pipe is closed.
+    """Wait for the parent process to send new kill deadlines on `pipe`, and return the raw bytes.
+
+    Return b"" if the current deadline `until` passes first or the pipe is closed.
     """
     while True:
         left = max(0.0, until - now())
@@ -101,7 +106,7 @@ def groups_below(leader: int, marker: str = "") -> set[int]:
 
 
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
-    """Return the process group, by PID, of a command's processes and their descendants.
+    """Find a command's processes and their descendants. Map each PID to its process group ID.
 
     The command's processes are `ancestors` and those with `marker` in their environment.
 
@@ -133,7 +138,11 @@ def _processes() -> Iterator[tuple[int, int, int, int]]:
 
 
 def _has(process: int, marker: str) -> bool:
-    """Return whether the process has `marker` in its environment. Zombies do not."""
+    """Return whether the environment of the process with PID `process` contains `marker`.
+
+    `marker` is a unique string that one command and its descendants inherit. Return False for a
+    zombie process.
+    """
     try:
         with open(f"/proc/{process}/environ", "rb") as file:
             return f"{MARKER_VARIABLE}={marker}".encode() in file.read().split(b"\0")

@@ -87,7 +87,10 @@ class Manifest:
 
     @property
     def initial_cluster(self) -> str:
-        """The ``--initial-cluster`` value, which names the same nodes on every start."""
+        """The value of the server's ``--initial-cluster`` option: the nodes present at bootstrap.
+
+        Nodes that were added later are omitted, so the value is the same on every start.
+        """
         initial_members = (node for node in (*self.nodes, *self.lost) if not node.joined)
         return ",".join(f"{node.name}={node.address}" for node in initial_members)
 
@@ -176,7 +179,7 @@ class Wanted:
         )
 
     def check(self, present: Manifest, directory: Path) -> None:
-        """Raise Stop if the options conflict with the existing cluster."""
+        """Raise Stop if the options given to ``kvorum up`` conflict with the existing cluster."""
         if self.nodes is not None and self.nodes > len(present.nodes):
             raise Stop(
                 Exit.USAGE,
@@ -202,7 +205,7 @@ class Wanted:
 
 
 class LocalCluster:
-    """The local cluster in one directory."""
+    """A cluster that ``kvorum up`` runs on this machine, with all its files in one directory."""
 
     def __init__(self, directory: Path, manifest: Manifest) -> None:
         assert manifest.nodes, "a cluster has nodes"
@@ -217,7 +220,10 @@ class LocalCluster:
 
     @classmethod
     def prepare(cls, directory: Path, wanted: Wanted) -> LocalCluster:
-        """Return the new or existing cluster in `directory` without starting it, or raise Stop."""
+        """Return the new or existing local cluster in `directory`, without starting it.
+
+        Raise Stop if the options are invalid or conflict with the contents of `directory`.
+        """
         manifest = load_manifest(directory)
         if manifest is None or not cls(directory, manifest)._has_data():
             manifest = wanted.manifest()
@@ -380,8 +386,10 @@ class LocalCluster:
             raise _cannot_write(self.directory, error) from None
 
     def _certify(self) -> None:
-        """Issue missing TLS certificates. Write ``client.env``, a shell file with the connection
-        settings for clients. Delete that file if TLS is off.
+        """Issue the local cluster's missing TLS certificates, and write ``client.env``.
+
+        That file is a shell script with the connection settings for clients. If TLS is off, only
+        delete the file.
         """
         tls = self.tls
         if not tls:
@@ -400,7 +408,7 @@ class LocalCluster:
         _replace(self.client_file, "\n".join(lines))
 
     async def stop(self, nodes: Sequence[LocalNode] | None = None) -> list[str]:
-        """Stop `nodes` (default: all), and return the names of those that had to be killed."""
+        """Stop `nodes` (default: all) with SIGTERM. Return the names of any that needed SIGKILL."""
         self.refresh()
         names = {node.name for node in (self.manifest.nodes if nodes is None else nodes)}
 
@@ -466,7 +474,10 @@ class LocalCluster:
         _replace(self._pid_file(node.name), str(child.pid))
 
     def command_of(self, node: LocalNode) -> list[str]:
-        """Return a node's command line. ``-P`` keeps the working directory off ``sys.path``."""
+        """Return the command line that starts the server process of `node`.
+
+        Python's ``-P`` option keeps the working directory off ``sys.path``.
+        """
         start = [sys.executable, "-P", "-m", "kvorum_server", "--name", node.name]
         start += self._identifying_arguments(node)
         if self.manifest.dns:
@@ -490,7 +501,7 @@ class LocalCluster:
         ]
 
     def _identifying_arguments(self, node: LocalNode) -> tuple[str, ...]:
-        """Return the arguments that uniquely identify the node's process."""
+        """Return the ``--data`` and ``--listen`` arguments that identify the process of `node`."""
         data = str((self.directory / node.name).absolute())
         return "--data", data, "--listen", node.address
 

@@ -34,7 +34,7 @@ def files_of_node(cluster: Path, name: str) -> Files:
 
 
 def files_of_user(cluster: Path) -> Files:
-    """Return the paths of the current user's certificate."""
+    """Return the certificate and key paths for the current OS user in the directory `cluster`."""
     return Files(cluster.absolute() / DIRECTORY, user_name())
 
 
@@ -48,7 +48,11 @@ def user_name() -> str:
 
 
 def certify(cluster: Path, nodes: Iterable[str]) -> None:
-    """Issue the missing or expiring node and user certificates. Raise Stop on failure."""
+    """Issue TLS certificates for `nodes` and for the current user of a local cluster.
+
+    A certificate is kept if it is from the current CA and does not expire soon. Raise Stop on
+    failure.
+    """
     user = files_of_user(cluster)
     directory = user.directory
     ca = _read(Files(directory, "ca"))
@@ -67,7 +71,7 @@ def _is_good(files: Files, ca: Certificate) -> bool:
 
 
 def _read(files: Files) -> Certificate | None:
-    """Return the certificate, or None if it is missing, unreadable or about to expire."""
+    """Load the certificate from `files`. Return None if it is missing, unreadable or expiring."""
     if not files.key.exists() or not files.certificate.exists():
         return None
     try:

@@ -342,7 +342,7 @@ def program() -> str:
 
 
 def try_line(endpoints: str) -> str:
-    """Return the example ``put`` and ``get`` command line that ``kvorum up`` suggests."""
+    """Return an example shell command that writes and reads a key, for ``kvorum up`` to print."""
     variable = "" if endpoints == DEFAULT_ENDPOINTS else f"export KVORUM_ENDPOINTS={endpoints}; "
     return f"{variable}{program()} put greeting hello && {program()} get greeting"
 

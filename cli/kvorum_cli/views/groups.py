@@ -63,7 +63,7 @@ def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
 
 
 def log_row(group: GroupStatus) -> tuple[str, ...]:
-    """Return the table cells that describe a group's log."""
+    """Return the status table row for a Raft group, with its leader, term and log indexes."""
     return (
         _title(group),
         group.leader or "none",

@@ -79,7 +79,11 @@ class RingView:
 
     @property
     def summary(self) -> str:
-        """One line with the partition count and the range of replicas and leaders per node."""
+        """One line that summarizes how the partitions are distributed over the nodes.
+
+        It has the partition count, and the minimum and maximum numbers of replicas and leaders per
+        node.
+        """
         count = len(self.partitions)
         copies = max((len(part.replicas) for part in self.partitions), default=0)
         held = _spread([node.replicas for node in self.nodes])

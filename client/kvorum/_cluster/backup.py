@@ -133,7 +133,7 @@ class BackupMethods(KeyValue):
 
 
 class _Backup:
-    """One backup in progress."""
+    """Holds the state of a running backup, which copies each partition's snapshot to one file."""
 
     def __init__(
         self,
@@ -236,7 +236,9 @@ class _Backup:
     async def _open_together(
         self, groups: Sequence[int], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        """Open a snapshot of every group at the same moment; `stack` closes them.
+        """Open a snapshot of each of the Raft `groups`, all taken at the same moment.
+
+        The snapshots are closed when the exit stack `stack` closes.
 
         Restarts if a partition moves or a leader changes.
         """
@@ -283,7 +285,11 @@ class _Backup:
     async def _open(
         self, group: int, revision_min: int, endpoint: str, stack: contextlib.AsyncExitStack
     ) -> _Opened:
-        """Open a snapshot of `group` on a node. Raises the node's error, or `Unavailable`."""
+        """Open a snapshot of the Raft group `group` on the node at `endpoint`.
+
+        If the node rejects the request, raise the error that it returned. Raise `Unavailable` if
+        the node cannot be reached.
+        """
         message = BackupRequest(group=group, revision_min=revision_min).SerializeToString()
         stream = responses(self._caller.environment.dial, endpoint, "Cluster/Backup", message)
         await stack.enter_async_context(contextlib.aclosing(stream))

@@ -148,7 +148,11 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
 async def node_status(
     dial: Dial, endpoint: str, timeout: float, *, activity: bool = False
 ) -> NodeStatus:
-    """Return one node's status. Raises `Unavailable`, `PermissionDenied` or `Unauthenticated`."""
+    """Request the status of the node at `endpoint`, and return it.
+
+    Raise `Unavailable` if the node does not respond, `Unauthenticated` if the credentials are
+    missing or invalid, and `PermissionDenied` if the user lacks the permission.
+    """
     question = wire.StatusRequest(activity=activity).SerializeToString()
     try:
         response = await request(dial, endpoint, "Cluster/Status", question, timeout)

@@ -378,8 +378,9 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """Convert a key, prefix or range and the `read` and `write` flags to a list of one `Grant`.
-    Return an empty list if none of the arguments is set.
+    """Build the `Grant` that allows reading or writing a key, a prefix or a key range.
+
+    Return it in a one-element list, or return an empty list if none of the arguments is set.
     """
     if key is not None and (start is not None or end is not None or prefix is not None):
         raise InvalidRequest("give a key or a range, not both")

@@ -36,8 +36,9 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing for `route`, a new queue of reads that any replica may serve. Do
-        nothing in the "sticky" balancing mode, in which the client keeps reading from one node.
+        """Enable load balancing for `route`, a new queue of reads that any replica may serve.
+
+        Do nothing in the "sticky" balancing mode, in which the client keeps reading from one node.
 
         The round-robin order starts at a random node.
         """
@@ -97,9 +98,10 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Handle `calls` whose responses are overdue. Mark each node that received one and has
-        stopped responding as possibly failed. Queue a call for resending if all nodes that received
-        it are marked.
+        """Queue overdue `calls` for resending if the nodes that received them are unresponsive.
+
+        Each such node is marked as possibly failed. A call is queued only if all nodes that
+        received it are marked.
         """
         for call in calls:
             for link in call.carriers:
@@ -117,7 +119,7 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Return whether a node that is excluded after failures is due for a test request.
+    """Return whether to send a test request on `link`, to see if its failed node has recovered.
 
     If so, also record that the test request is being sent.
     """
@@ -131,7 +133,9 @@ def _probe(route: Route, link: Link, now: float) -> bool:
 
 
 def fair_share(count: int, loads: Sequence[int]) -> int:
-    """Return how many of `count` requests the least loaded node should get to balance the load.
+    """Return how many of `count` new requests to send to the least loaded node.
+
+    The result makes the loads of the nodes as even as possible.
 
     `loads` lists the loads of all nodes in ascending order.
 

@@ -118,8 +118,9 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this call that is marked as complete. A connection replaces the original
-        with this copy, so that a late response is discarded.
+        """Return a copy of this request that is marked as already complete.
+
+        A connection tracks the copy instead of the original in order to discard a late response.
         """
         settled = copy(self)
         settled.promise = Outcome()
@@ -147,7 +148,7 @@ class QueryCall(Call):
         self.query = query
 
     def size(self) -> int:
-        """Return the encoded size in bytes."""
+        """Return the size of this read request in bytes, when serialized."""
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
@@ -194,7 +195,10 @@ class CommandCall(Call):
         self.urgent = False
 
     def size(self) -> int:
-        """Return the encoded size in bytes. Before encoding, it excludes the session fields."""
+        """Return the size of this write request in bytes, when serialized.
+
+        The session id and sequence number are counted only after the request has been encoded.
+        """
         return len(self.encoded) or self.batch.ByteSize()
 
     @property
@@ -227,8 +231,9 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Detach this command from its client session, which deduplicates retries. The command can
-        then be resent in a new session.
+        """Remove the session id and sequence number from this write request.
+
+        The cluster uses them to detect retries. The write can then be resent in a new session.
 
         The command must not have reached the log.
         """

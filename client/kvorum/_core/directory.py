@@ -200,8 +200,9 @@ class Directory:
 
         def cost(position: int) -> tuple[bool, bool]:
             """Return the sort key of the connection `links[position]`; the lowest is tried first.
-            Recently unresponsive nodes sort last, because trying one may cost a timeout. Among the
-            rest, and among the unresponsive ones, nodes with a replica come first.
+
+            Recently unresponsive nodes sort last, because trying one may cost a timeout. Ties are
+            broken in favor of nodes that have a replica of the Raft group.
             """
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
@@ -221,9 +222,10 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Choose another node for the requests in the queue `route`. This is called when a request
-        on the connection `link` was rejected with `error`. Prefer the leader named in `error`;
-        otherwise try other nodes.
+        """Choose another node for the request queue `route`, after a node rejected a request.
+
+        `link` is the connection to that node, and `error` is its response. Prefer the leader named
+        in `error`; otherwise try other nodes.
         """
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
@@ -246,7 +248,8 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Send the requests in the queue `route` to `address`, the reported leader, from now on.
+        """Direct the request queue `route` to `address`, which a node has reported as the leader.
+
         Return True on success. Change nothing and return False if `address` is empty or unusable,
         or if the requests do not need the leader.
         """

@@ -104,7 +104,7 @@ class Dispatcher:
         return self.directory.addresses()
 
     def leader_of(self, group: int) -> str:
-        """Return the address that commands for `group` go to, or an empty string if unknown."""
+        """Return the address to which writes for `group` are sent, or "" if it is unknown."""
         route = self._routes.get((group, False))
         if route is not None and route.target is not None:
             return route.target.address
@@ -142,7 +142,11 @@ class Dispatcher:
     # --- Calls ---
 
     def submit(self, call: Request) -> None:
-        """Queue a call. Raises `Busy` if too many are pending, and `WrongCluster`."""
+        """Queue the request `call` for sending.
+
+        Raise `Busy` if too many requests are pending. Raise `WrongCluster` if every endpoint
+        belongs to a different cluster than the expected one.
+        """
         if self._wrong_cluster:
             raise WrongCluster(self._wrong_cluster)
         self.pending.check_capacity()
@@ -158,7 +162,10 @@ class Dispatcher:
         self.pending.give_up(call)
 
     def abandon(self, error: KvorumError) -> None:
-        """Fail all calls with `error`, or `UnknownOutcome` for writes that may be applied."""
+        """Fail all pending requests with `error`.
+
+        A write that may already have been applied fails with `UnknownOutcome` instead.
+        """
         self.pending.fail_all(error)
 
     def reset(self) -> None:
@@ -380,8 +387,10 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Encode the command `call` for sending, and return True. If the client uses sessions to
-        deduplicate retries, the command gets the session's next sequence number.
+        """Serialize the write request `call`, and return whether it can be sent now.
+
+        If the client uses sessions to deduplicate retries, the write gets the session's next
+        sequence number.
 
         Return False if the command must wait for a session to open or to have capacity.
         """

@@ -15,7 +15,9 @@ DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[Endpoint, ...]:
-    """Return the distinct endpoints in order; raise `InvalidRequest` for an invalid one.
+    """Parse a list or comma-separated string of endpoints, and drop duplicates.
+
+    The order is kept. Raise `InvalidRequest` if an endpoint is invalid or there are none.
 
     >>> parse_endpoints("127.0.0.1:7400, [::1]:7401")
     ('127.0.0.1:7400', '[::1]:7401')
@@ -33,7 +35,9 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[Endpoint, ...]:
 
 
 def parse_address(text: str) -> str:
-    """Parse the address of a single node. Raises `InvalidRequest`.
+    """Parse `text` as the ``host:port`` address of a single node.
+
+    Raise `InvalidRequest` if it is anything else, such as a list of addresses.
 
     >>> parse_address("n1:7400")
     'n1:7400'

@@ -59,8 +59,9 @@ class Packer:
         self._frames: dict[Link, bytes] = {}
 
     def add(self, link: Link, frame: bytes) -> bytes:
-        """Buffer the serialized message `frame` for the connection `link`. Return the bytes to send
-        now.
+        """Add the serialized message `frame` to the send buffer of the connection `link`.
+
+        Return the bytes that must be sent now because the buffer is full, if any.
 
         Normally, `frame` is appended to the buffer and the result is `b""`. If the buffer would
         exceed the frame size limit, its contents are returned and `frame` starts a new buffer.

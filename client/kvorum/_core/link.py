@@ -43,8 +43,9 @@ class LinkState(enum.Enum):
 
 
 class Link:
-    """The state of the client's connection to one node. Calls can be in flight only in the READY
-    state.
+    """The state of the client's connection to one node.
+
+    Requests can be in flight only in the `LinkState.READY` state.
     """
 
     __slots__ = (

@@ -56,7 +56,10 @@ class Namespace:
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Add the prefix to a range, and limit the range to the namespace."""
+        """Add the namespace prefix to both bounds of a key range, and return the new bounds.
+
+        A range without an upper bound ends at the end of the namespace.
+        """
         if not range_end or key.startswith(RESERVED):
             return self.key(key), range_end
         return self.prefix + key, self._end if range_end == TO_THE_END else self.prefix + range_end
@@ -92,7 +95,7 @@ class Namespace:
         return sent
 
     def query(self, query: wire.Query) -> wire.Query:
-        """Return a copy of `query` with prefixed keys."""
+        """Return a copy of the read request `query`, with the namespace prefix on its keys."""
         sent = wire.Query()
         sent.CopyFrom(query)
         match sent.WhichOneof("query"):

@@ -52,7 +52,10 @@ class NodeHealth:
         return not self.is_good and now >= self._until
 
     def probe(self, now: float) -> None:
-        """Record that a test request was sent. It counts as a failure until the node responds."""
+        """Record that a test request was sent to this failed node, to see if it has recovered.
+
+        The node stays excluded from load balancing until it responds.
+        """
         assert self.may_be_probed(now), "it is not time for a probe"
         self.eject(now)
 

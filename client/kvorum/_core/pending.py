@@ -20,7 +20,7 @@ class PendingCalls:
         self.calls: dict[Request, None] = {}
 
     def check_capacity(self, calls: int = 1) -> None:
-        """Raise `Busy` if `calls` more calls would exceed the limit.
+        """Raise `Busy` if adding `calls` requests would exceed the limit of pending requests.
 
         Checking before a request is built keeps mass rejections cheap.
         """
@@ -28,7 +28,10 @@ class PendingCalls:
             raise Busy(f"{PENDING_CALLS_MAX} calls are pending in this client; await some of them")
 
     def extend(self, since: float, now: float) -> None:
-        """Extend all deadlines because the event loop was blocked from `since` to `now`."""
+        """Postpone the deadlines of pending requests by the time that the event loop was blocked.
+
+        The loop was blocked from `since` to `now`.
+        """
         for call in self.calls:
             call.deadline += now - max(since, call.deadline - call.timeout)
 
@@ -65,7 +68,10 @@ class PendingCalls:
                         self.fail(waiting, error)
 
     def fail_all(self, error: KvorumError, reason: str = "the client was closed") -> None:
-        """Fail all calls with `error`, or `UnknownOutcome` for writes that may be applied."""
+        """Fail all pending requests with `error`.
+
+        A write that may already have been applied fails with `UnknownOutcome` instead.
+        """
         for call in list(self.calls):
             if isinstance(call, CommandCall) and call.maybe_applied:
                 self.fail(call, response_lost(call, reason))

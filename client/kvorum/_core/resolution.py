@@ -63,7 +63,10 @@ class Resolution:
             known.is_in_flight, known.due_at = False, float("-inf")
 
     def answered(self, name: DnsName, answer: Answer, now: float) -> None:
-        """Record a lookup result. A failure keeps the old records and schedules a retry."""
+        """Record `answer`, the result of the DNS lookup of `name`.
+
+        If the lookup failed, keep the old records and schedule a retry.
+        """
         known = self._names[name]
         assert known.is_in_flight, f"no lookup of {name} is in flight"
         known.is_in_flight = False

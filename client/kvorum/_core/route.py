@@ -120,8 +120,9 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Discard this group's queued calls and forget which node they were to be sent to. The
-        client session, which deduplicates retried commands, stays valid.
+        """Discard the requests queued for this Raft group, and forget the node chosen for them.
+
+        The client session, which deduplicates retried commands, stays valid.
         """
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
@@ -130,9 +131,10 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that the node on the connection `link` has served a request for this group.
-        Further requests go to that node, unless they are load balanced or another node is already
-        known to serve them.
+        """Record that the node on the connection `link` has served a request for this Raft group.
+
+        Further requests go to that node. This does not apply if they are load balanced, or if
+        another node is already known to serve them.
         """
         if self.is_spread:
             link.health.restore(now)
@@ -165,7 +167,7 @@ class Route:
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None
 
     def requeue(self, calls: list[Request]) -> None:
-        """Put calls at the front of their queues, keeping their order."""
+        """Put the requests `calls` back at the front of their send queues, keeping their order."""
         for call in reversed(calls):
             if not call.queued:
                 call.queued = True

@@ -97,7 +97,7 @@ class RoutingTable:
         return tuple(self._groups)
 
     def known(self, group: int) -> int:
-        """Validate a group number; raise `InvalidRequest` if it is not a partition."""
+        """Return `group` as an int. Raise `InvalidRequest` if no partition has that number."""
         if group not in self._groups:
             raise InvalidRequest(
                 f"group {group!r} is not a partition of this cluster; 'kvorum ring' lists them"
@@ -123,7 +123,10 @@ class RoutingTable:
         return (self.group_of(start),)
 
     def group_of_txn(self, txn: wire.Txn) -> int:
-        """Return the group that serves all keys of `txn`, or raise `SeveralPartitions`."""
+        """Return the Raft group that serves all keys of the request `txn`.
+
+        Raise `SeveralPartitions` if the keys are in more than one partition.
+        """
         groups = {self.group_of(key) for key in keys_of(txn)}
         if len(groups) > 1 or (len(self._groups) > 1 and has_wide_range(txn)):
             raise SeveralPartitions(

@@ -114,7 +114,9 @@ async def _pages_of_group(
 async def _merge(
     streams: Sequence[AsyncIterator[list[Item]]], *, reverse: bool
 ) -> AsyncIterator[list[Item]]:
-    """Merge the ordered page streams of several groups into one stream in key order.
+    """Merge the results of a range scan from several partitions into one stream in key order.
+
+    Each of `streams` yields the sorted pages of one partition.
 
     Each step stops at the earliest last key of the current pages, because later keys are unknown.
     """

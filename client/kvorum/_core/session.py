@@ -44,7 +44,10 @@ class ClientSession:
 
     @property
     def acknowledged_below(self) -> int:
-        """The lowest sequence number that awaits a response, or the next one if none does."""
+        """The lowest sequence number among this session's writes that still await a response.
+
+        If there are no such writes, this is the number that the next write will get.
+        """
         low, upper, waiting = self._low, self._next, self._waiting
         while low < upper and low not in waiting:
             low += 1
@@ -57,7 +60,9 @@ class ClientSession:
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Return whether new commands may use this session. Retried commands can always use it.
+        """Return whether new writes may use this client session, because it cannot expire soon.
+
+        A retried write always keeps its original session.
 
         The group expires a session after its idle timeout in log time. Log time can run ahead of
         the client's clock by at most an election timeout per turn. The client counts from when it

@@ -60,8 +60,9 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Remove and return the next watch event for the application, or None if none is ready. An
-        event is ready once `WatchRegistry.take` has moved it to `self.taken`.
+        """Remove and return the next watch event for the application, or None if none is ready.
+
+        An event is ready once `WatchRegistry.take` has moved it to `self.taken`.
 
         This also marks the previously returned event as processed. One thread may call this
         concurrently with the loop. A signal handler cannot make it lose an event, because Python
@@ -84,7 +85,10 @@ class Reader:
 
 
 class Feed:
-    """The subscription of one watch to one group, and its position in that group's history."""
+    """The part of a watch that receives the events of one partition's Raft group.
+
+    It tracks the revision up to which events have been received.
+    """
 
     __slots__ = (
         "carrier",
@@ -124,7 +128,10 @@ class Feed:
         """When a node that serves this feed last sent a frame."""
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
-        """Buffer events in log order. Raises `ProtocolViolation` if they are out of order."""
+        """Buffer the watch events in `messages` until the application reads them.
+
+        Raise `ProtocolViolation` if they are not in revision order.
+        """
         for message in messages:
             revision = message.item.mod_revision
             if revision < self.revision or (self.skip and revision > self.revision):
@@ -144,7 +151,7 @@ class Feed:
             self.reader.events.append((self, self.reader.event_of(message), size))
 
     def advance(self, revision: int) -> None:
-        """Record that all events up to `revision` were received."""
+        """Record that this watch subscription has received all events up to `revision`."""
         if revision >= self.revision:
             self.revision, self.seen, self.skip = revision + 1, 0, 0
 
@@ -191,8 +198,9 @@ class NodeFeeds:
         self.probed_at = now
 
     def put(self, feed: Feed) -> None:
-        """Make this node serve `feed`, the subscription of one watch to one group. The request is
-        queued for sending, and resumes after the last event that the subscription received.
+        """Queue a request that asks this node to send the events of the watch subscription `feed`.
+
+        The events resume after the last one that the subscription received.
         """
         assert self.link.state is LinkState.READY, f"{self.link!r} is not ready"
         assert feed.carrier is None, "one stream serves a feed"
@@ -212,9 +220,10 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance the revision from which the watch subscription `feed` would resume. Use the
-        node's latest progress notification, which reports that all events up to a revision were
-        sent.
+        """Advance the revision from which the watch subscription `feed` would resume.
+
+        The new revision comes from the node's latest progress notification, which reports that all
+        events up to a revision were sent.
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost

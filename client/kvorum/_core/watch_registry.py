@@ -124,8 +124,9 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Make up to `count` buffered watch events available to `reader.read()`. Return whether any
-        events were buffered.
+        """Move up to `count` watch events from the buffer of `reader` to its ready-to-read queue.
+
+        `reader.read()` returns events from that queue. Return False if the buffer was empty.
         """
         if not reader.events:
             return False
@@ -166,8 +167,10 @@ class WatchRegistry:
             stream.listeners.append((feed.group, promise))
 
     def places(self, reader: Reader) -> dict[int, int]:
-        """Return the revisions from which to resume a watch, by group. A new watch that starts
-        there misses no unprocessed event. `reader` is the event buffer of the watch to resume.
+        """Return the revision from which to resume a watch, for each Raft group.
+
+        `reader` is the watch's event buffer. A new watch that starts at these revisions misses no
+        unprocessed event.
 
         The last event delivered counts as processed only when the next one is requested.
         """
@@ -299,8 +302,9 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Do nothing. This is called after the event loop was blocked, so that deadlines can be
-        extended, but watches have no deadlines.
+        """Ignore the notification that the event loop was blocked from `since` to `now`.
+
+        The notification exists so that deadlines can be extended, but watches have no deadlines.
 
         A blocked loop cannot cause a disconnect either, because a silent node is probed first.
         """
@@ -360,7 +364,7 @@ class WatchRegistry:
             self._wait(feed)
 
     def _place(self, now: float) -> None:
-        """Assign the waiting watch subscriptions to nodes, opening new streams as needed."""
+        """Assign each unserved watch subscription to a node, opening connections as needed."""
         self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:
