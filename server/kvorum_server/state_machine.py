@@ -70,8 +70,8 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that the leader of this Raft group should send to another group. Its callback turns
-    the response into the next command for this group.
+    """A command that the leader of this Raft group should send to another group. The callback
+    ``conclude`` turns the response into the next command for this group.
     """
 
     name: bytes
@@ -97,7 +97,9 @@ class RunningScan(Protocol):
 
 
 class StateMachine(Protocol):
-    """The replicated state of one group on one replica."""
+    """The interface of a Raft state machine: one replica's copy of its group's data, which changes
+    by applying committed log entries.
+    """
 
     hash_due: bool
     """Whether the last applied entry requests a hash of the resulting state."""
@@ -172,11 +174,15 @@ class StateMachine(Protocol):
         ...
 
     def status(self) -> MachineStatus:
-        """Return the current status. Must be cheap, because it is called for every reply frame."""
+        """Return the state machine's metrics, such as its applied index and revision. This must be
+        cheap, because it is called for every reply frame.
+        """
         ...
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the in-memory tables and the rows are inconsistent."""
+        """Raise AssertionError if the state machine's in-memory data does not match its stored
+        rows.
+        """
         ...
 
 

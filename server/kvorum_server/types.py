@@ -85,7 +85,7 @@ class Contact:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A replica of a group and the node that it is bound to."""
+    """A member of a Raft group: a replica id, and the id of the node that hosts that replica."""
 
     replica: ReplicaId
     identity: NodeId
@@ -487,14 +487,18 @@ class SnapshotResponse:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaRemoved:
-    """Reports that the target replica of a message was permanently removed."""
+    """A message that reports that the replica with the id ``replica`` was permanently removed from
+    its Raft group.
+    """
 
     replica: ReplicaId
 
 
 @dataclass(frozen=True, slots=True)
 class StateHash:
-    """Reports the hash of the sender's state after entry ``index`` (see ``state_hash.py``)."""
+    """A message that reports the hash of a replica's data after the log entry ``index``. The leader
+    compares these hashes to detect corruption (see ``state_hash.py``).
+    """
 
     index: int
     hash: int
@@ -522,8 +526,8 @@ class SnapshotWanted:
 
 @dataclass(frozen=True, slots=True)
 class GroupCall:
-    """A command that a node generated itself and sends to the leader of a Raft group, as an encoded
-    CommandBatch.
+    """A message in which a node sends a command of its own, not a client's, to the leader of a Raft
+    group. The command is encoded as a CommandBatch.
 
     It is addressed to a node, so its envelope has no replica ids. See
     ``multigroup/group_requests.py``.
@@ -574,7 +578,9 @@ Message = (
 
 @dataclass(slots=True, unsafe_hash=True)
 class Envelope:
-    """A message with its group, source replica and target replica."""
+    """A message between replicas together with its addressing: the Raft group, the sending replica
+    and the receiving replica.
+    """
 
     group: Final[GroupId]
     source_replica: Final[ReplicaId]
@@ -594,7 +600,7 @@ class OperatorLog(Protocol):
     """A structured logger for operators."""
 
     def info(self, event: str, /, **details: str | int | float) -> object:
-        """Log a normal event."""
+        """Log an informational event that requires no operator action."""
         ...
 
     def warning(self, event: str, /, **details: str | int | float) -> object:

@@ -70,7 +70,9 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether ``take`` has an item to return."""
+        """Whether a connection that is not paused has a queued item, so that ``take`` can be
+        called.
+        """
         return bool(self._ready)
 
     @property
@@ -91,7 +93,9 @@ class RoundRobin(Generic[Item]):
             queue.append((request, item))
 
     def take(self) -> tuple[int, int, Item]:
-        """Remove and return the next (connection, request id, item)."""
+        """Remove the first item from the queue of the connection whose turn it is. Return
+        (connection, request id, item).
+        """
         connection, queue = next(iter(self._ready.items()))
         request, item = queue.popleft()
         if queue:
@@ -107,13 +111,13 @@ class RoundRobin(Generic[Item]):
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
-        """Resume a paused connection."""
+        """Let :meth:`take` return the items of the paused client `connection` again."""
         queue = self._paused.pop(connection, None)
         if queue:
             self._ready[connection] = queue
 
     def forget(self, connection: int) -> list[Item]:
-        """Remove a closed connection and return its queued items."""
+        """Remove the queue of the closed client `connection`, and return the items that it held."""
         queue = self._ready.pop(connection, None) or self._paused.get(connection) or ()
         self._paused.pop(connection, None)
         return [item for _, item in queue]
@@ -195,8 +199,8 @@ class ReadQueue:
         self._allowed.append((index, self._sealed.pop(token, [])))
 
     def reject(self, token: int) -> list[tuple[int, int]]:
-        """Remove the batch of linearizable queries with the id `token`, for which leadership could
-        not be confirmed. Return the (connection, request id) of each query.
+        """Remove a batch of linearizable queries, because this replica could not confirm its
+        leadership. `token` is the batch's id. Return the (connection, request id) of each query.
         """
         rejected = self._sealed.pop(token, [])
         self.waiting -= len(rejected)
@@ -237,9 +241,9 @@ class ReadQueue:
         return self._points.is_ready or self._ranges.is_ready
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Queue `queries` for execution. The log is already applied far enough to answer them. A
-        single-key read runs immediately if no other is queued and the read limits in
-        ``responses.budget`` have not been reached.
+        """Queue `queries`, which the replica's applied data is now recent enough to answer. Run
+        single-key reads immediately if no other is queued and ``responses.budget``, the limit on
+        read work, allows them.
         """
         budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -335,7 +339,9 @@ class ReadQueue:
         return bool(self._locked)
 
     def retry_blocked(self) -> None:
-        """Requeue the blocked queries, because their locks may have been released."""
+        """Requeue the queries that were blocked by a transaction's locks, which may have been
+        released since.
+        """
         locked, self._locked = self._locked, []
         for connection, request, read in locked:
             queue = self._points if read.query.HasField("get") else self._ranges
@@ -427,8 +433,8 @@ class ReadQueue:
 
 
 class ReadResponses:
-    """Collects query results by client connection. The size of each result is subtracted from
-    ``budget``, which limits how much the node reads before it returns to its other work.
+    """Collects query results by client connection. Each result's size is subtracted from
+    ``budget``. The budget limits how much the node reads before it resumes its other work.
     """
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")

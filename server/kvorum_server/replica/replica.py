@@ -120,7 +120,9 @@ class Replica(ReplicaBase):
     # --- Time ---
 
     def tick(self, now: int, disk_full: bool, peers: Collection[NodeId], outbox: Outbox) -> bool:
-        """Handle a tick. Return whether this replica has work to process afterwards."""
+        """Run this replica's periodic work for one timer tick, such as heartbeats, timeouts and
+        lease expiry. Return whether the replica has work to process afterwards.
+        """
         self.disk_full = self.consensus.disk_full = disk_full
         if self.is_leader:
             self.at(now)  # heartbeats must carry the current log time
@@ -197,7 +199,8 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has no work left, after sending any queued messages.
+        """Return whether this replica has no work left. Outgoing Raft messages may first be moved
+        to `outbox`, and then do not count as work.
 
         The messages are sent only if they are the consensus core's only output.
 
@@ -267,8 +270,8 @@ class Replica(ReplicaBase):
         )
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
-        """Handle a completed sync of the write-ahead log. Report the synced entries to the
-        consensus algorithm, and send the messages in `held`, which were waiting for the sync.
+        """Handle a completed sync of the write-ahead log. Tell the consensus algorithm which
+        entries are now durable. Then send the messages in `held`, which had to wait for the sync.
         """
         index, term = held.last
         if index:
@@ -281,7 +284,8 @@ class Replica(ReplicaBase):
 
     def apply(self, outbox: Outbox) -> None:
         """Apply committed log entries to the state machine, and reply to their clients. Stop early
-        when the limit on commands in ``outbox.budget`` is reached.
+        when ``outbox.budget.commands``, the number of commands that may still be applied, is used
+        up.
         """
         self._turns_waited = 0
         budget = outbox.budget
@@ -357,8 +361,8 @@ class Replica(ReplicaBase):
         )
 
     def wait_with_backlog(self) -> bool:
-        """Record that applying the committed entries is postponed once more, to form a larger
-        batch. Return False if it was postponed too often and must happen now.
+        """Count one more delay in applying the committed entries; delays produce larger batches.
+        Return False if the limit on delays is exceeded, so that the entries must be applied now.
         """
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX

@@ -64,7 +64,9 @@ class Pending:
 
 
 class Requests:
-    """The pending commands and queries of one replica."""
+    """Tracks the commands (writes) and queries (reads) that one replica has accepted but not yet
+    answered.
+    """
 
     def __init__(self, replica: ReplicaBase, config: Config) -> None:
         self._replica = replica
@@ -227,8 +229,8 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Add the postponed commands that finish transactions to the next log entry. They were
-        postponed so that they could share a log entry with other commands.
+        """Add the postponed commands to the next log entry. These commands finish transactions, and
+        were postponed to share a log entry with other commands.
 
         Their locks are then released before later commands run.
         """
@@ -238,7 +240,9 @@ class Requests:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether any work is waiting for the next tick."""
+        """Whether the next timer tick has work: postponed transaction commands to append, or
+        queries to retry that a transaction's lock has blocked.
+        """
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
@@ -376,8 +380,8 @@ class Requests:
     # --- Replying ---
 
     def take(self, entry: Entry) -> Batch | None:
-        """Remove and return the batch of pending commands that the log entry `entry` contains.
-        Return None if this leader did not append the entry.
+        """Return the batch of commands that this leader appended as the log entry `entry`, and stop
+        tracking the batch as pending. Return None if this leader did not append the entry.
         """
         pending = self._pending.pop(entry.index, None)
         if pending is None:
@@ -413,7 +417,7 @@ class Requests:
         assert position == len(results), "each command must have one result"
 
     def lose_leadership(self, outbox: Outbox) -> None:
-        """Fail all pending commands.
+        """Fail all pending commands, because this replica is no longer the leader.
 
         Appended commands get ``UNCERTAIN``, because the next leader may or may not commit them.
         Commands that were never appended get ``NOT_LEADER`` and can be retried safely.
@@ -458,7 +462,9 @@ class Requests:
             self._replica.reply(connection, [request], [result], outbox)
 
     def check_invariants(self, *, is_leader: bool) -> None:
-        """Raise AssertionError if the count is negative or a non-leader has pending entries."""
+        """Raise AssertionError if the number of pending commands is negative, or if a replica that
+        is not the leader still waits for log entries that it appended.
+        """
         assert self._pending_commands >= 0
         assert not self._pending or is_leader
 
@@ -468,8 +474,8 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap a command that this node generated in the same form as an accepted client command
-    (``Admitted``), so that both can be batched together.
+    """Wrap `submission`, a command that this node generated, in an ``Admitted``. Client commands
+    have the same type, so both kinds can be batched together.
 
     Its request id is its kind: the field number of the command in ``Submission``.
     """

@@ -114,8 +114,9 @@ class SnapshotSender:
         return self._unacknowledged[number - first]
 
     def acknowledge(self, next_number: int) -> bool:
-        """Record that the receiver expects chunk `next_number`. Return False if it cannot
-        be sent.
+        """Record that the follower expects the snapshot chunk `next_number` next. Return False if
+        the transfer cannot continue, because the follower asks for the first chunk again after
+        acknowledging it.
         """
         first = self._unacknowledged[0].number if self._unacknowledged else self._produced
         if next_number < first or next_number > self._produced:
@@ -129,8 +130,8 @@ class SnapshotSender:
         return True
 
     def tick(self) -> bool:
-        """Count a timer tick without progress. Return False if the snapshot transfer has
-        timed out.
+        """Count a timer tick towards the timeout of this snapshot transfer; progress resets the
+        count. Return False if the transfer has timed out.
         """
         self._idle_ticks += 1
         if self._idle_ticks % RESEND_TICKS == 0 and self._unacknowledged:

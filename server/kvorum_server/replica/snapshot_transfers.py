@@ -55,7 +55,9 @@ class CatchUp:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Count an idle tick and periodically schedule a resend. Return False after the timeout."""
+        """Count a timer tick in which the follower acknowledged no new entries, and periodically
+        schedule sending them again. Return False after `timeout_ticks` such ticks.
+        """
         self.idle_ticks += 1
         self.is_due |= self.idle_ticks % RESEND_TICKS == 0
         return self.idle_ticks < timeout_ticks
@@ -175,7 +177,9 @@ class SnapshotTransfers:
                 replica.send(target, chunk, outbox)
 
     def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
-        """Send an AppendRequest with entries from the on-disk ``LogTail`` instead of the log."""
+        """Send the follower `target` the log entries after the index `matched`. They are read from
+        ``LogTail``, the on-disk copy kept for followers that have just installed a snapshot.
+        """
         assert self._tail is not None, "catching up requires the tail"
         term, entries = self._tail.after(matched, self._config.append_bytes_max)
         consensus = self._replica.consensus
@@ -184,8 +188,8 @@ class SnapshotTransfers:
         self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """Append the applied `entry` to the temporary on-disk copy of recent log entries. Followers
-        receive these entries after installing a snapshot. Do nothing if there is no such copy.
+        """Append the applied `entry` to ``LogTail``, if one exists. ``LogTail`` is a temporary
+        on-disk copy of the entries that followers need after installing a snapshot.
         """
         if self._tail is not None:
             self._tail.add(entry)
@@ -340,8 +344,8 @@ class SnapshotTransfers:
         self._replica.send(source, response, outbox)
 
     def arrived(self) -> SnapshotReceiver | None:
-        """Return the SnapshotReceiver of the incoming snapshot if all its chunks have arrived.
-        Return None if there is no complete snapshot or an earlier call has already returned it.
+        """Return the SnapshotReceiver once all chunks of the incoming snapshot have arrived. Each
+        receiver is returned only once; all other calls return None.
         """
         receiver = self.receiver
         if receiver is None or not receiver.complete or receiver.reported:
@@ -400,8 +404,9 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self) -> None:
-        """Stop sending entries from the on-disk copy of the log (``LogTail``) to the followers that
-        have reached the in-memory log or have timed out.
+        """Stop sending entries from ``LogTail``, the on-disk copy of the log, to followers that no
+        longer need it or have timed out. A follower no longer needs it once its next entry is in
+        the in-memory log.
 
         The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
         """

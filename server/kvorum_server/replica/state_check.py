@@ -56,11 +56,11 @@ class StateCheckResult:
 
     @property
     def differs(self) -> bool:
-        """Whether the replicas that responded have different states."""
+        """Whether the consistency check found replicas with different data hashes."""
         return bool(self.differing)
 
     def describe(self) -> str:
-        """Return a one-line summary for operators.
+        """Return a one-line summary of this consistency check's result, for operators.
 
         >>> StateCheckResult(7, 0, 0xAB, (3,), ()).describe()
         'entry 7: the state of replica 3 differs from the majority (00000000000000ab)'

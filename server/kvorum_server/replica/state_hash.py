@@ -37,8 +37,8 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 
 def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
-    """Yield each storage row of a replica that must be equal on all replicas. Yield None in place
-    of a row that may differ, such as compacted history, so that the caller can count the work.
+    """Yield the storage rows of a replica that must be equal on all replicas. Yield None for each
+    row that may differ, such as compacted history, so that the caller can count all rows read.
 
     Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """

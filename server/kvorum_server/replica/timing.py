@@ -40,7 +40,8 @@ class LogMoments:
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
-        """Return when the entry at `index` became durable and committed; 0 if not yet or unknown.
+        """Return the two times at which the log entry at `index` became durable and was committed.
+        A time is 0 if that event has not happened or was not recorded.
 
         Must be called in index order.
         """
@@ -59,8 +60,8 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Counts completed requests for metrics. There is one count for each combination of group,
-    operation and arrival time.
+    """Counts completed requests for metrics. Requests share a counter if they have the same Raft
+    group, the same operation and the same arrival time.
     """
 
     __slots__ = ("_of",)
@@ -111,7 +112,7 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the request counts, one per (group, operation, arrival time), in the order of
-        first use.
+        """Return the counters of completed requests, in the order in which they were created. There
+        is one for each combination of Raft group, operation and arrival time.
         """
         return list(self._of.values())

@@ -79,8 +79,8 @@ class Cursor:
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield the (key, value) rows of `cursor` in key order, from the key `start` to the cursor's
-    upper bound. `present` is a callback that returns the ranges of deleted keys, or None if they
-    are not available. The scan jumps over these ranges.
+    upper bound. Skip the key ranges that are known to be deleted. The callback `present` returns
+    these ranges, or None if they are not available.
 
     The generator keeps no iterator in a local variable, so that the engine can release them.
     """

@@ -101,8 +101,8 @@ def replace_log(
     segment_bytes: int,
     new_identity: Callable[[], int],
 ) -> OpenLog:
-    """Close a write-ahead log in which corruption was found after it was opened, move the node's
-    data into a quarantine directory, and return a new, empty log.
+    """Replace an open write-ahead log that has turned out to be corrupt. Close the log, move the
+    node's data into a quarantine directory, and return a new, empty log.
 
     A node that has lost durable log records may have forgotten a vote or an acknowledged entry, so
     it must not return under its old identity. Its data is moved, never deleted, and the directory
@@ -158,7 +158,7 @@ def _check_log_exists(data: Path) -> None:
 
 @contextlib.contextmanager
 def _usable(directory: Path) -> Iterator[None]:
-    """Convert OSError to DirectoryUnusable."""
+    """Raise DirectoryUnusable for `directory` if the ``with`` block raises OSError."""
     try:
         yield
     except OSError as error:
@@ -302,7 +302,7 @@ def quarantines(data: Path) -> list[Path]:
 
 def quarantine(data: Path, damage: WalDamage) -> Path:
     """Move the corrupt write-ahead log and the RocksDB files into a quarantine directory, and
-    return its path. Raise OSError on failure.
+    return that directory. Raise OSError if a file cannot be written or moved.
 
     The log must be closed, but its lock may be held. The log moves last. After a crash, the next
     start finds the same corruption and resumes with the newest quarantine, which has no log yet. A
@@ -339,8 +339,8 @@ def _move(data: Path, part: str, target: Path) -> None:
 
 
 def mark_state_corrupt(data: Path, damage: StorageError) -> None:
-    """Write a marker file that tells the next start that the RocksDB data is corrupt. Raise OSError
-    on failure.
+    """Write a marker file from which the node learns, at its next start, that the RocksDB data is
+    corrupt. Raise OSError if the file cannot be written.
 
     A running node calls this when it detects corrupt rows, and then stops.
     """
@@ -362,7 +362,7 @@ def recorded_corruption(data: Path) -> str:
 
 def quarantine_state(data: Path, damage: StorageError) -> Path:
     """Move the files of the closed, corrupt RocksDB database into a quarantine directory, and
-    return its path. Raise OSError on failure.
+    return that directory. Raise OSError if a file cannot be written or moved.
 
     If the state is a mount point, its files move into a subdirectory instead. The node keeps its
     identity and gets a new state from its peers (``node/state_opening.py``).

@@ -83,8 +83,8 @@ class Engine(Protocol):
         ...
 
     def spaces(self) -> list[int]:
-        """Return the numbers of the replicas' key prefixes that have at least one row,
-        ascending.
+        """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
+        stores its rows under its own numbered prefix.
         """
         ...
 

@@ -53,8 +53,8 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Lower the recorded number of the newest log segment to `segment`. Call this before
-        deleting later segments, so that they are not reported as missing.
+        """Record `segment`, a lower number than before, as the newest write-ahead log file. Call
+        this before deleting the later files, so that startup does not report them as missing.
 
         If the disk is too full for that, remove the extent file instead.
         """

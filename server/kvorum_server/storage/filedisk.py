@@ -221,7 +221,8 @@ class ReadOnlyDisk:
 
 
 def make_durably(path: Path) -> None:
-    """Create a directory and its missing parents durably. Raise OSError on failure.
+    """Create the directory `path` and its missing parents, and sync each new name to disk. Raise
+    OSError if a directory cannot be created or synced.
 
     Otherwise a power failure could lose the directory together with the files synced in it.
     """

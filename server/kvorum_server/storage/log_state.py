@@ -88,7 +88,8 @@ class ReplicaState:
 
 @dataclass(slots=True)
 class LogState:
-    """The metadata that the write-ahead log defines: the node's identity and its replicas.
+    """The metadata that results from replaying the write-ahead log: the node's identity and a
+    ``ReplicaState`` for each of its replicas.
 
     ``retired`` has the highest removed replica id of each group.
 
@@ -165,7 +166,9 @@ class LogState:
         return None
 
     def apply(self, record: Record) -> None:
-        """Apply the next record. The caller must have checked ``contradiction``."""
+        """Update the node and replica metadata with `record`, the next write-ahead log record. The
+        caller must first check with :meth:`contradiction` that the record is valid here.
+        """
         match record:
             case EntriesAppended(group, _, entries):
                 self.replicas[group].last_index = entries[-1].index
@@ -268,7 +271,9 @@ class LogState:
         return result
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the state is inconsistent."""
+        """Raise AssertionError if the node and replica metadata from the write-ahead log is
+        inconsistent.
+        """
         assert self.identity, "no identity"
         assert self.boot >= 1, "the boot count must be at least 1"
         spaces = [state.space for state in self.replicas.values()]
@@ -404,7 +409,9 @@ class LiveEntries:
         newest[group] = (lowest, last)
 
     def supersede(self, group: GroupId, first: int) -> None:
-        """Discard a group's entries from index `first` on, in all segments."""
+        """Stop tracking the log entries of `group` from the index `first` on, in all segments of
+        the write-ahead log. The entries stay in the files, but are no longer needed.
+        """
         for ranges in self._segments.values():
             lowest, highest = ranges.get(group, (0, 0))
             if lowest >= first:

@@ -60,7 +60,9 @@ def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica,
 
 
 def _other_voters(replica: RecoveredReplica) -> frozenset[int]:
-    """Return the other voters in the newest configuration in the log."""
+    """Return the ids of the group's voters except `replica` itself, according to the newest
+    membership in that replica's log.
+    """
     configuration = replica.configuration
     for entry in replica.entries:
         if entry.kind is EntryKind.CONFIGURATION:

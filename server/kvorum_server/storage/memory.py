@@ -111,13 +111,15 @@ class MemoryEngine:
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
 
     def spaces(self) -> list[int]:
-        """Return the numbers of the replicas' key prefixes that have at least one row,
-        ascending.
+        """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
+        stores its rows under its own numbered prefix.
         """
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:
-        """Return the size of all keys and values. Disk usage and pressure are always zero."""
+        """Return statistics in which memory use is the total size of all keys and values. Disk use
+        and write backlog (``pressure``) are always zero.
+        """
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
 
     def usable_bytes(self, free_bytes: int) -> int:

@@ -80,8 +80,9 @@ class Overlay:
 def _merge(
     above: list[tuple[bytes, bytes | None]], below: Iterator[tuple[bytes, bytes]], reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the stored rows `below` merged with the buffered changes `above`, both in scan order. A
-    change replaces the stored row with the same key, or omits it if the change's value is None.
+    """Merge two sequences that are sorted in scan order: the stored rows `below` and the buffered
+    changes `above`. A change replaces the stored row with the same key. If the change's value is
+    None, that row is omitted.
     """
     row = next(below, None)
     for key, value in above:

@@ -179,7 +179,9 @@ class LogCut:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaRetired:
-    """This replica id and all lower ones of the group are permanently removed from this node."""
+    """Records that this node has permanently removed its replicas of ``group`` with ids up to and
+    including ``replica``.
+    """
 
     group: GroupId
     replica: ReplicaId
@@ -379,7 +381,8 @@ def entry_checksum(entry: Entry) -> int:
 
 
 def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
-    """Decode a record; the inverse of :func:`address` and :func:`encode`.
+    """Return the write-ahead log record of the type `kind` that is encoded in `body`. This is the
+    inverse of :func:`address` and :func:`encode`.
 
     Raise CorruptRecord if the body is invalid.
     """
@@ -449,7 +452,9 @@ def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
 
 
 def decode_entries(body: bytes) -> tuple[Entry, ...]:
-    """Decode the body of an EntriesAppended record. Raise CorruptRecord or struct.error."""
+    """Return the log entries in `body`, the encoded form of an EntriesAppended record. Raise
+    struct.error if a header is truncated, or CorruptRecord if `body` is otherwise invalid.
+    """
     index, count = _ENTRIES.unpack_from(body)
     offset = _ENTRIES.size
     entries = []

@@ -46,7 +46,7 @@ _UNREADABLE = "data that was synced to disk is corrupt or missing"
 
 @dataclass(frozen=True, slots=True)
 class RecoveredReplica:
-    """A replica as recovered from the log.
+    """The metadata and log entries of one replica, as read from the write-ahead log at startup.
 
     ``log_start`` is the (index, term) of the entry before the first one in ``entries``, which are
     contiguous. ``configuration`` was in effect at that entry. The state in ``space`` has reached at

@@ -189,7 +189,9 @@ class RocksEngine:
             raise _failure("write", self._directory, error) from error
 
     def spaces(self) -> list[int]:
-        """Return the replica key prefixes that have rows, ascending. Costs one seek per prefix."""
+        """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
+        stores its rows under its own numbered prefix. This costs one RocksDB seek per prefix.
+        """
         spaces: list[int] = []
         cursor = self._cursor()
         cursor.iterator.seek(space_prefix(0))
@@ -288,7 +290,10 @@ class RocksEngine:
                 raise _failure("close", self._directory, error) from error
 
     def _check_format(self, read_only: bool) -> None:
-        """Check the format number, or write it if the database is empty."""
+        """Check the storage format version that is recorded in the database. Raise NewerFormat if
+        it is above FORMAT, or EngineDamage if the database has rows but no version. Write FORMAT to
+        an empty database, unless `read_only` is set.
+        """
         found = self.get(FORMAT_KEY)
         if found is None:
             cursor = self._cursor()
@@ -400,7 +405,8 @@ class RocksSnapshot:
 
 
 def _failure(action: str, directory: str, error: Exception) -> Exception:
-    """Return EngineDamage for a RocksDB error, or `error` itself for any other exception.
+    """Return the exception to raise in place of `error`: an EngineDamage if `error` came from
+    RocksDB, otherwise `error` unchanged.
 
     The binding raises RocksDB errors as plain ``Exception``. A subclass indicates a bug.
     """

@@ -141,13 +141,15 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the storage key of a replica's MetaRow. All keys of a replica share a prefix, and
-        `space` is the number of that prefix. The MetaRow is the first row under it.
+        """Return the storage key of a replica's MetaRow, which is the first of that replica's rows.
+        `space` is the number of the key prefix that all rows of the replica share.
         """
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
-        """Return the row, starting with the format number."""
+        """Return the bytes to store for this row: the version of the row layout (ROWS_FORMAT),
+        followed by the fields.
+        """
         return _META.pack(
             ROWS_FORMAT, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )

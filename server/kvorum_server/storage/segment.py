@@ -49,7 +49,9 @@ _CLAIM_PATTERN = _HEAD.pack(0, _CLAIM.size, RecordKind.CLAIM, 0, 0)[_CRC.size :]
 
 
 class Position(NamedTuple):
-    """A position in the log. Positions compare in log order."""
+    """A byte position in the write-ahead log: a segment file number and an offset in that file.
+    Earlier positions compare as smaller.
+    """
 
     segment: int
     offset: int
@@ -96,7 +98,8 @@ def segment_number(name: str) -> int | None:
 
 
 def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> bytes:
-    """Return the encoded header of a segment file: magic, format, number, size and checksum.
+    """Return the header of the write-ahead log segment `number`. It holds magic bytes, the file
+    format version, the segment number, the file size and a checksum.
 
     The header is written before the file is renamed to its final name.
     """
@@ -234,8 +237,8 @@ def start_frames(previous_end: int, state: LogState) -> list[Frame]:
 
 
 def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
-    """Decode the records `frames` with which a write-ahead log segment starts. Return the end
-    offset of the previous segment and the node's metadata. Raise CorruptRecord if they are invalid.
+    """Decode `frames`, the first records of a write-ahead log segment. Return the end offset of the
+    previous segment and the node's metadata. Raise CorruptRecord if the records are invalid.
     """
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
         raise CorruptRecord(

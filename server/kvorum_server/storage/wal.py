@@ -93,7 +93,9 @@ class WriteAheadLog:
     )
 
     def __init__(self, disk: Disk, segment_bytes: int, found: FoundLog) -> None:
-        """Continue a log that has been read and repaired. Callers use :meth:`open` instead."""
+        """Prepare to append to `found`, a write-ahead log that has been read and repaired. Callers
+        use :meth:`open` instead of this constructor.
+        """
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._state = found.state
@@ -166,8 +168,8 @@ class WriteAheadLog:
 
     @property
     def reserve_ok(self) -> bool:
-        """Whether all log files that are preallocated for future writes exist. False means that the
-        disk is too full for them.
+        """Whether the write-ahead log has its full reserve of preallocated, empty segment files.
+        False means that the disk is too full to create them.
         """
         return len(self._spares) >= SPARE_SEGMENTS
 
@@ -204,8 +206,8 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Record in the log how far the log is synced. This appends a write without records, which
-        is called a claim.
+        """Append a header without records to the write-ahead log. The header states the position up
+        to which the log is synced, and is called a claim.
 
         Without it, recovery could not distinguish corruption of the last write before an idle
         period from an interrupted write.
@@ -333,8 +335,8 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """Create a log segment file that an append needs now. If the disk is full, the write-ahead
-        log stays usable.
+        """Create the log segment file `number` during an append, because no preallocated file is
+        large enough or none exists. If the disk is full, the write-ahead log stays usable.
 
         Raise NoSpaceLeft in that case, and DiskFailure for any other error.
         """

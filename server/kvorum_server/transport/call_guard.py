@@ -20,7 +20,9 @@ from kvorum_server.transport.status import Status
 
 
 class NoLogin(enum.Enum):
-    """The access requirements of methods that can be called without logging in as a user."""
+    """What a method requires if it needs no user login: nothing (``PUBLIC``), or the TLS
+    certificate of a cluster node (``NODE_CERTIFICATE``).
+    """
 
     PUBLIC = enum.auto()
     NODE_CERTIFICATE = enum.auto()
@@ -58,7 +60,9 @@ calls it before logging in.
 
 
 class AuditWriter(Protocol):
-    """Writes an audit log record; see ``AuditLog``."""
+    """A callback that writes one audit log record: which user did what, from which address, and
+    with what outcome. ``AuditLog`` defines the records.
+    """
 
     def __call__(
         self, *, user: str, address: str, act: str, about: object, outcome: str, reason: str = ""
@@ -132,7 +136,9 @@ class CallGuard:
         return None if error is None else error.message
 
     def audit_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
-        """Write an audit line for a call that was rejected for its connection or certificate."""
+        """Write an audit log record for a call that was rejected because its connection or
+        certificate does not meet the node's TLS requirements.
+        """
         self._write_audit(
             user=caller.names.user,
             address=caller.address,

@@ -73,7 +73,8 @@ class Connection:
             self.drop()
 
     def check_tls(self, method: str) -> str | None:
-        """Return None if the TLS policy allows this connection to call `method`.
+        """Check whether the node's TLS requirements allow this connection to call `method`. Return
+        None if they do.
 
         Otherwise write the rejection to the audit log and return the reason.
         """
@@ -103,7 +104,9 @@ class Connection:
             self._timeout.cancel()
 
     def buffered(self, size: int) -> None:
-        """Record that `size` bytes of the first request are buffered."""
+        """Record that `size` bytes of this connection's first request are in memory. Close
+        unauthenticated connections if they now exceed their memory limit.
+        """
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
@@ -134,7 +137,9 @@ class Connection:
 
 
 class FollowedProtocol(asyncio.Protocol):
-    """A protocol wrapper that notifies its ``Connection`` when the transport closes."""
+    """Wraps an asyncio protocol, and reports the loss of its transport to the ``Connection`` object
+    that tracks the client.
+    """
 
     connection: Connection
 
@@ -147,7 +152,9 @@ class FollowedProtocol(asyncio.Protocol):
         self.resume_writing = protocol.resume_writing  # type: ignore[method-assign]
 
     def begin(self, transport: asyncio.Transport, first: bytes = b"") -> None:
-        """Start the wrapped protocol and pass it `first`, the bytes already received."""
+        """Connect the wrapped asyncio protocol to `transport`, and pass it `first`, the bytes that
+        were already received.
+        """
         self._has_started = True
         self._protocol.connection_made(transport)
         if first:

@@ -41,7 +41,7 @@ class QueuedStream(ABC, Generic[Item]):
             self.wake()
 
     def request_write(self) -> None:
-        """Request a write even if the queue is empty, so that :meth:`frames` is called."""
+        """Wake the stream's writer, so that it calls :meth:`frames` even if no item is queued."""
         if not self.is_closed:
             self._is_write_requested = True
             self.wake()
@@ -53,7 +53,9 @@ class QueuedStream(ABC, Generic[Item]):
 
     @property
     def is_due(self) -> bool:
-        """Whether there is something to write."""
+        """Whether the stream's writer has work: items are queued, or :meth:`request_write` was
+        called.
+        """
         return bool(self._items) or self._is_write_requested
 
     def take(self) -> list[Item]:

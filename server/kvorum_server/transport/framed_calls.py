@@ -39,18 +39,18 @@ class FramedCall:
         self.round_trip_seconds = stream.round_trip_seconds
 
     async def write(self, frame: bytes, /) -> None:
-        """See ``Stream``."""
+        """Send `frame` to the caller, and wait if too many bytes are still unsent."""
         self._answer()
         await self._stream.write(frame)
 
     def post(self, frame: bytes, /) -> None:
-        """See ``Stream``."""
+        """Send `frame` to the caller without waiting for space in the write buffer."""
         self._answer()
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Report that the handler has accepted this call. Only the first invocation has
-        an effect.
+        """Notify the connection that this call was accepted. Do nothing if it was
+        already notified.
         """
         if self._answered is not None:
             answered, self._answered = self._answered, None
@@ -58,11 +58,15 @@ class FramedCall:
 
     @property
     def is_full(self) -> bool:
-        """See ``Stream``."""
+        """Whether the connection's write buffer is full, so that the handler should
+        stop sending.
+        """
         return self._stream.is_full
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:
-        """End the stream with a status code and a one-line message. Never returns."""
+        """End the stream with the status `code` and the one-line message `details`. Then raise
+        Aborted, which stops the handler.
+        """
         self._stream.end(code.name, details)
         raise Aborted(details)
 
@@ -124,7 +128,9 @@ class FrameServer:
             await stream.close()
 
     async def _handle(self, stream: Stream, call: FramedCall, method: str) -> None:
-        """Run the handler, and cancel it if the connection is lost."""
+        """Run the handler that is registered for `method`, and cancel the handler if the connection
+        is lost. Abort `call` with UNIMPLEMENTED if there is no such handler.
+        """
         handler = self.handlers.get(method)
         if handler is None:
             await call.abort(

@@ -52,7 +52,9 @@ class PortInUse(StorageError):
 
 
 class End(Protocol):
-    """An open connection of any protocol that the listener can close."""
+    """The server's end of an open connection, whatever its protocol. The listener keeps it in order
+    to close it at shutdown.
+    """
 
     lost: "asyncio.Future[None]"
 
@@ -220,19 +222,24 @@ class Listener:
     # --- Routing ---
 
     def has(self, method: str) -> bool:
-        """See ``Routes``."""
+        """Return whether a handler is registered for `method` in kvorum's own frame protocol."""
         return method in self._frames.handlers
 
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """See ``Routes``."""
+        """Pass `connection` to the server for kvorum's own frame protocol. `opening` is the first
+        line that the client sent, and `rest` holds the bytes received after that line.
+        """
         self._follow(self._frames.serve(connection, transport, opening, rest), connection)
 
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """See ``Routes``. The HTTP server is responsible for closing the connection."""
+        """Pass `connection` to the HTTP/1.1 server, which is then responsible for closing it.
+        `first` holds the bytes already received. Reject a plaintext connection if the node requires
+        TLS.
+        """
         protocol = FollowedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)
@@ -247,7 +254,7 @@ class Listener:
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        """See ``Routes``."""
+        """Pass `connection` to the HTTP/2 server. `first` holds the bytes already received."""
         self._follow(self._http2.serve(connection, transport, first), connection)
 
     def _follow(self, end: End, connection: Connection) -> None:
@@ -256,7 +263,9 @@ class Listener:
 
 
 async def _listen(host: str, port: int) -> list[socket.socket]:
-    """Return a listening socket for each address of `host`. Raise OSError on failure."""
+    """Return a listening socket for each address of `host`. Raise OSError if `host` has no address
+    on this machine, or if `port` cannot be bound.
+    """
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -292,7 +301,9 @@ def _shut_down(connection: socket.socket) -> None:
 
 
 async def _first_byte(connection: socket.socket) -> bytes:
-    """Return the first byte without consuming it. Raise OSError on failure."""
+    """Wait for the first byte from the socket `connection`, and return it without consuming it.
+    Raise OSError if the socket cannot be read.
+    """
     with contextlib.suppress(BlockingIOError):
         return connection.recv(1, socket.MSG_PEEK)
     loop = asyncio.get_running_loop()

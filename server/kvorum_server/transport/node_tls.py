@@ -38,7 +38,8 @@ class NodeDialler:
         frame_bytes_max: int = MESSAGE_BYTES_MAX,
         token: str = "",
     ) -> AnyStream:
-        """Open a stream to the node at `address`. Raise StreamBroken on failure.
+        """Open a stream that calls `method` on the node at `address`. Raise StreamBroken if the
+        connection cannot be established.
 
         Any node certificate is accepted, because addresses can be reassigned. The peer is
         identified later by the name in its certificate.
@@ -97,7 +98,8 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
 
 def _names_as_seen(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
-    """Return the certificate names that other nodes see, using an in-memory handshake.
+    """Return the names in this node's TLS certificate, as other nodes see them. They are read from
+    an in-memory handshake between the client context `dialling` and the server context `dialled`.
 
     Raise SSLError if the handshake fails.
     """

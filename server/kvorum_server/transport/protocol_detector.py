@@ -36,7 +36,8 @@ class Opening:
 
     @classmethod
     def parse(cls, line: bytes) -> "Opening":
-        """Parse `line`, which has no line terminator.
+        """Return the method name and token in `line`, the first line that a client sent. `line`
+        must not include the line terminator.
 
         >>> Opening.parse(b"kvorum/1 KV/Session abc")
         Opening(method='KV/Session', token='abc')
@@ -57,8 +58,8 @@ class Routes(Protocol):
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Serve a connection that uses kvorum's own frame protocol. Its first frame has fully
-        arrived, unless the call is going to be rejected.
+        """Serve a connection that uses kvorum's own frame protocol. The client's first frame has
+        fully arrived, except when the call will be rejected without reading that frame.
         """
         ...
 
@@ -90,7 +91,9 @@ class ProtocolDetector(asyncio.Protocol):
         """Done when the connection is closed or handed over."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Record the established connection."""
+        """Store `transport`, and record the TLS status and certificate names of the
+        new connection.
+        """
         self._transport = cast(asyncio.Transport, transport)
         self._connection.reached(self._transport)
 

@@ -49,8 +49,8 @@ class Wakeup:
             self._loop.call_soon(self._write, self._waiting, self._transport)
 
     def _write(self, waiting: "asyncio.Future[None]", transport: Direct) -> None:
-        """Write the stream's queued items to `transport`. Wake the writer task if the transport's
-        buffer fills or the stream ends. The task is waiting on the future `waiting`.
+        """Write the stream's queued items to `transport`. If the transport's buffer fills or the
+        stream ends, complete the future `waiting`, which wakes the stream's writer task.
         """
         self._is_scheduled = False
         if waiting.done():
@@ -97,7 +97,8 @@ async def drive(
     transport: Transport,
     over: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
-    """Run the reader and writer of a stream until it ends, and return their exceptions.
+    """Run two tasks until `stream` ends: one reads frames from `transport`, and one writes frames
+    to it. Return the exceptions that these tasks raised.
 
     `over` is called before any cleanup is awaited, because the handler of an accepted stream is
     cancelled when the stream breaks. No frame is received after that call.

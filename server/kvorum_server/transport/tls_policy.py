@@ -16,7 +16,9 @@ HOSTS_REPORTED_MAX = 256
 
 
 class PlainHosts:
-    """Reports each host that connects without TLS, once per host, while plaintext is allowed."""
+    """Reports the hosts that connect without TLS to a node that has TLS but still allows plaintext.
+    Each host is passed once to the callback ``report``.
+    """
 
     def __init__(self, report: Callable[[str], object]) -> None:
         self._report = report
@@ -48,7 +50,8 @@ class TlsPolicy:
     """Records a rejected call in the audit log."""
 
     def rejection_reason(self, caller: RemoteCaller, method: str) -> str | None:
-        """Return a one-line reason if the call must be rejected, or None.
+        """Return a one-line reason if the node's TLS requirements forbid `caller` to call `method`.
+        Otherwise return None.
 
         `method` is a method name such as ``KV/Session``, or an HTTP path.
         """

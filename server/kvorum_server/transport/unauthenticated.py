@@ -19,7 +19,9 @@ FILES_RESERVED = 400
 
 @dataclass(slots=True, eq=False)
 class UnauthenticatedConnection:
-    """The resource usage of one accepted connection."""
+    """The memory and file descriptors that one incoming connection uses. They count against the
+    limits for unauthenticated connections.
+    """
 
     network: str
     """The source network; see :func:`network_of`."""
@@ -79,8 +81,8 @@ class UnauthenticatedConnections:
         return self._evict()
 
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether the limit on clients' file descriptors allows one more authenticated
-        connection, `connection`. That limit leaves some descriptors free for new connections.
+        """Return whether `connection` may be marked as authenticated without exceeding the limit on
+        file descriptors for clients. That limit leaves some descriptors free for new connections.
         """
         return self._settled_files + connection.files <= self._client_files_max
 

@@ -35,7 +35,9 @@ class PendingRequest(Protocol):
 
 
 class RequestBudget:
-    """Limits the memory of incomplete or unread requests, and the bytes decompressed per tick."""
+    """Limits the memory that a node uses for requests that are incomplete or not yet read by a
+    handler. It also limits how many request bytes are decompressed per timer tick.
+    """
 
     def __init__(self, bytes_max: int = REQUEST_BYTES_MAX) -> None:
         self.bytes_max = bytes_max
@@ -58,7 +60,9 @@ class RequestBudget:
             (oldest if now - started_at >= SLOW_REQUEST_SECONDS else request).evict()
 
     def release(self, request: PendingRequest, held_bytes: int) -> None:
-        """Stop counting the call `request` and its `held_bytes` bytes against the memory limit."""
+        """Subtract `held_bytes`, the memory that the call `request` was using, from the node's
+        total for requests, and stop tracking the call.
+        """
         self.used_bytes -= held_bytes
         del self._started_at[request]
 
@@ -80,7 +84,9 @@ class RequestBudget:
         return message
 
     def tick(self) -> None:
-        """Reset the number of bytes that may be decompressed before the next tick."""
+        """Reset the limit on how many request bytes the node may decompress. The server calls this
+        on every timer tick.
+        """
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
 
@@ -100,8 +106,9 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Recompute ``limit``, the number of unsent reply bytes allowed on all HTTP/2 connections.
-        It shrinks as `frame_bytes`, the unsent bytes on kvorum's own frame protocol, grows.
+        """Recompute ``limit``, the maximum of unsent reply bytes on all HTTP/2 connections
+        together. `frame_bytes` is the number of unsent bytes on connections that use kvorum's own
+        frame protocol. The higher it is, the lower the limit.
         """
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 

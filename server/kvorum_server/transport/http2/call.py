@@ -48,16 +48,22 @@ class CallHandler(Protocol):
         ...
 
     def writable(self) -> None:
-        """Continue after :meth:`Call.wait_for_capacity`."""
+        """Resume sending responses. The connection now has the send capacity that the handler
+        requested with :meth:`Call.wait_for_capacity`.
+        """
         ...
 
     def cancelled(self) -> None:
-        """Stop, because the client or the connection has ended the call."""
+        """Stop serving the call, because the client has cancelled it or the connection has ended
+        it.
+        """
         ...
 
 
 class CallContext:
-    """The state that the calls of one connection share."""
+    """The state that all calls on one HTTP/2 connection share, such as the HTTP/2 state machine and
+    the counts of buffered bytes.
+    """
 
     def __init__(self, engine: Engine, outbox: Outbox, requests: RequestBudget) -> None:
         self.engine = engine
@@ -74,7 +80,8 @@ class CallContext:
 
 
 class Call:
-    """A call, from its request headers until its stream is closed.
+    """One request and its response on an HTTP/2 stream. The object exists from the arrival of the
+    request headers until the stream is closed.
 
     The methods that send do nothing once the call is over, so a handler needs no checks.
     """
@@ -147,7 +154,7 @@ class Call:
             return
 
     def _deliver(self) -> None:
-        """Pass the complete messages in the buffer to the handler."""
+        """Pass the complete request messages in the receive buffer to the call's handler."""
         buffer = self._buffer
         if buffer is None:
             return
@@ -230,14 +237,14 @@ class Call:
                 self.evict()
 
     def pin(self, size: int) -> None:
-        """Add `size` bytes to the memory that is counted for this call. A negative `size`
-        subtracts. The total counts against the node's memory limit for requests.
+        """Add `size` bytes to this call's recorded memory use, or subtract them if `size` is
+        negative. These bytes count against the node's memory limit for requests.
         """
         self.pinned_bytes += size
         self.account()
 
     def evict(self) -> None:
-        """See ``PendingRequest``."""
+        """End this call with a "node is overloaded" error, to free the memory of its request."""
         self.fail(overloaded("incomplete requests"))
 
     # --- Responding ---
@@ -252,7 +259,9 @@ class Call:
         return self._context.outbox.has_capacity(self.stream_id, size)
 
     def wait_for_capacity(self, size: int) -> None:
-        """Call the handler's ``writable`` when a message of `size` bytes may be sent."""
+        """Register a callback without blocking: the ``writable`` method of this call's handler is
+        called once a message of `size` bytes may be sent.
+        """
         if not self.is_over:
             self._context.outbox.wait(self.stream_id, size)
 
@@ -354,7 +363,9 @@ class Call:
             self._cancel()
 
     def closed(self) -> None:
-        """Handle the end of the stream or of its connection."""
+        """Record that this call's HTTP/2 stream or connection has closed. Cancel the handler if the
+        call has not finished.
+        """
         if not self.is_over:
             self._cancel()
         self._context.unsent_responses -= 1

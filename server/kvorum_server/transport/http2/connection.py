@@ -53,8 +53,8 @@ SHUTDOWN_PING: Final = b"shutdown"
 
 
 class Http2Connection:
-    """The server side of one HTTP/2 connection, without socket I/O. ``wake`` is called when
-    :meth:`data_to_send` has something to return.
+    """The server side of one HTTP/2 connection, without socket I/O. The callback ``wake`` is called
+    when :meth:`data_to_send` has bytes for the socket.
     """
 
     def __init__(
@@ -86,7 +86,9 @@ class Http2Connection:
     # --- Input ---
 
     def receive(self, data: bytes, now: float) -> int:
-        """Process received bytes and return the number of calls that they start."""
+        """Process `data`, bytes received from the client. Return the number of new
+        calls in `data`.
+        """
         self._context.now, self._silent_ticks = now, 0
         started: list[Call] = []
         for offset in range(0, len(data), SLICE_BYTES):
@@ -172,8 +174,8 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the PING of a graceful shutdown, and RST_STREAM for calls whose response is
-        complete while the client is still sending. Return whether either kind of frame was pending.
+        """Queue two kinds of HTTP/2 frame: the PING of a graceful shutdown, and RST_STREAM for each
+        finished call whose client is still sending. Return whether either kind was pending.
 
         They are queued late because the HTTP/2 engine would otherwise send them before the GOAWAY
         or the response that they must follow.
@@ -206,8 +208,8 @@ class Http2Connection:
                 handler.writable()
 
     def transport_drained(self) -> None:
-        """Reset the timeouts for silent and non-reading clients, because the client has drained the
-        socket's write buffer.
+        """Restart the timeouts that detect a client that sends nothing or reads nothing. The
+        socket's write buffer has drained, which shows that the client is reading.
         """
         self._silent_ticks = self._stuck_checks = 0
 
@@ -245,7 +247,9 @@ class Http2Connection:
                 call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
 
     def _end_stalled_calls(self) -> None:
-        """Discard the replies that the client does not read, if the node needs their memory."""
+        """Reset the calls whose clients have stopped reading, if the node's memory for unsent
+        replies is full. Close the connection if it keeps making almost no progress.
+        """
         outbox = self.outbox
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
         is_stuck = outbox.unsent_bytes > 0 and self._sent_bytes < PROGRESS_BYTES_MIN
@@ -287,7 +291,9 @@ class Http2Connection:
 
     @property
     def is_drained(self) -> bool:
-        """Whether the connection is closed, or has sent GOAWAY and has only two-way streams."""
+        """Whether a shutdown need not wait for this connection. That is the case if it is closed,
+        or if it has sent GOAWAY and all its remaining calls are bidirectional streams.
+        """
         return self.is_closed or (
             self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())
         )

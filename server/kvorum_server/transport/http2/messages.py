@@ -82,7 +82,9 @@ def trailers_for(status: Status, message: str, metadata: Metadata) -> Headers:
 
 
 def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
-    """Return a decompressed message, or None if it exceeds `bytes_max`. Raise BadRequest."""
+    """Return the gRPC message `data` decompressed, or None if the result exceeds `bytes_max` bytes.
+    Raise BadRequest if `encoding` names no supported compression, or if `data` is invalid.
+    """
     if encoding in (b"", b"identity"):
         raise BadRequest(Status.INTERNAL, "a message is compressed, but grpc-encoding is not set")
     if encoding not in WINDOW_BITS:

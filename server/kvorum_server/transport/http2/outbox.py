@@ -18,7 +18,9 @@ PROGRESS_BYTES_MIN: Final = 8 << 10
 
 
 class Outbox:
-    """Tracks the unsent bytes of a connection and the streams that wait for capacity."""
+    """Tracks how many bytes an HTTP/2 connection has not sent yet, and which of its streams are
+    waiting until they may send more.
+    """
 
     def __init__(self, engine: Engine, budget: ReplyBudget, wake: Callable[[], None]) -> None:
         self._engine = engine
@@ -68,9 +70,9 @@ class Outbox:
         )
 
     def has_headroom(self) -> bool:
-        """Return whether this connection may still queue a small response. Small responses may use
-        up to twice the connection's share of the node's memory for replies. Streaming calls that
-        use up the share therefore do not block them.
+        """Return whether this connection may queue another small response. Each connection has a
+        share of the node's memory for unsent replies. Small responses may use twice that share, so
+        that streaming calls cannot block them.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
@@ -80,8 +82,8 @@ class Outbox:
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
 
     def wait(self, stream_id: int, size: int) -> None:
-        """Register stream `stream_id` as waiting to send `size` bytes. :meth:`take_writable`
-        returns it once the connection has capacity for them.
+        """Record that the HTTP/2 stream `stream_id` is waiting to send `size` bytes. Once the
+        connection has capacity for these bytes, :meth:`take_writable` returns the stream's id.
         """
         self._waiting[stream_id] = size
         self.added(0)
@@ -129,14 +131,16 @@ class Outbox:
         self._blocked.clear()
 
     def forget(self, stream_id: int) -> None:
-        """Remove a closed stream."""
+        """Stop tracking the closed HTTP/2 stream `stream_id`, which may have been
+        waiting to send.
+        """
         if self._waiting or self._blocked or self._unread_checks:
             self.window_opened(stream_id, PROGRESS_BYTES_MIN)
             self._waiting.pop(stream_id, None)
 
     def find_stalled(self, stream_ids: Iterable[int], checks: int) -> list[int]:
-        """Check which of `stream_ids` have unsent data that their client is not reading. Return
-        those that have been in this state for more than `checks` consecutive calls of this method.
+        """Return the streams in `stream_ids` whose client has stopped reading. A stream counts if
+        flow control has blocked its data in more than `checks` consecutive runs of this method.
         """
         before, self._unread_checks, self._stalled = self._unread_checks, {}, {}
         if self._engine.queued_body_size():

@@ -23,7 +23,8 @@ RUNNING_MAX = 128
 
 
 def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Return the request line and headers, except ``Content-Length``, as HTTP/1.0.
+    """Convert the `headers` of an HTTP/2 request to an HTTP/1.0 request line and headers. The
+    result omits ``Content-Length``.
 
     In HTTP/1.0 the response body is never chunked, and it ends when the server closes. The engine
     has already rejected names and values that contain line breaks.
@@ -41,7 +42,7 @@ def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
 
 
 def response_headers(head: bytes) -> Headers:
-    """Convert the status line and headers of an HTTP/1 response."""
+    """Convert `head`, the status line and headers of an HTTP/1 response, to HTTP/2 headers."""
     status_line, *lines = head.split(b"\r\n")
     headers = [(b":status", status_line.split(b" ")[1])]
     for line in lines:
@@ -67,7 +68,9 @@ class PlainQueue:
         self._start_next()
 
     def remove(self, call: "PlainCall") -> None:
-        """Forget a request that has ended."""
+        """Remove the ended HTTP request `call` from the queue. If it was running, start the next
+        queued request.
+        """
         self._waiting.pop(call, None)
         if call in self._running:
             self._running.remove(call)
@@ -108,7 +111,9 @@ class PlainCall(asyncio.Transport):
         self._is_closing = False
 
     def start(self, protocol: asyncio.Protocol, request: bytes) -> None:
-        """Pass the request to the HTTP server."""
+        """Pass the encoded HTTP `request` to `protocol`, an asyncio protocol of the HTTP/1.1
+        server. This object acts as the protocol's transport.
+        """
         self._protocol = protocol
         protocol.connection_made(self)
         if not self._is_closing:
@@ -123,13 +128,17 @@ class PlainCall(asyncio.Transport):
         self._call.pin(len(message))
 
     def half_closed(self) -> None:
-        """See ``CallHandler``. Not called, because the request is not a stream."""
+        """Do nothing. This is never called, because only streaming requests report a half-close."""
 
     def writable(self) -> None:
-        """See ``CallHandler``. Not called, because the response never waits."""
+        """Do nothing. This is never called, because an HTTP response does not wait for send
+        capacity.
+        """
 
     def cancelled(self) -> None:
-        """See ``CallHandler``."""
+        """Report a lost connection to the HTTP/1.1 server, because the HTTP/2 call
+        was cancelled.
+        """
         self._disconnect()
 
     # --- asyncio.Transport ---
@@ -149,7 +158,9 @@ class PlainCall(asyncio.Transport):
         self._call.send_body(body)
 
     def close(self) -> None:
-        """End the response."""
+        """End the HTTP/2 response, because the HTTP/1.1 server has closed this transport. Reset the
+        stream instead if the response headers are incomplete.
+        """
         if self._response_head is None:
             self._call.finish_with([])
             self._disconnect()
@@ -157,7 +168,9 @@ class PlainCall(asyncio.Transport):
             self.abort()
 
     def abort(self) -> None:
-        """Reset the stream."""
+        """Reset the request's HTTP/2 stream, and report a lost connection to the
+        HTTP/1.1 server.
+        """
         if not self._call.is_over:
             self._call.reset(INTERNAL_ERROR)
         self._disconnect()
@@ -178,7 +191,9 @@ class PlainCall(asyncio.Transport):
         return self._is_closing
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return transport information about the HTTP/2 connection, except for its socket."""
+        """Return the asyncio transport property `name` of the underlying HTTP/2 connection. Return
+        `default` for properties that are not exposed, such as the socket.
+        """
         if name == CONNECTION_INFO:
             return self._connection
         return self._transport.get_extra_info(name, default) if name in TRANSPORT_INFO else default

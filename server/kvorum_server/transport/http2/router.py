@@ -28,8 +28,8 @@ UNLIMITED_CALL_BYTES: Final = 16 << 10
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method. ``bind`` takes a client's address and credentials, and returns a factory that
-    creates a handler for each call of that client.
+    """A gRPC method that the server offers. ``bind`` takes a client's address and credentials, and
+    returns a factory. The factory creates one handler for each call from that client.
     """
 
     bind: Callable[[RemoteCaller], OpenCall]
@@ -38,8 +38,8 @@ class Method:
 
 @dataclass(frozen=True, slots=True)
 class Authorization:
-    """A cached decision that a caller may call a method. It holds the data needed to start further
-    calls without authorizing each one.
+    """A cached decision that a client may call a gRPC method. The client's later calls of that
+    method start from this object and skip the authorization check.
     """
 
     open_call: OpenCall
@@ -48,7 +48,8 @@ class Authorization:
 
 
 class Rejection:
-    """A call handler that ends the call with an error once its first message has arrived.
+    """The handler of a rejected gRPC call. It waits for the first request message, and then ends
+    the call with the error.
 
     Some clients lose a status that arrives while they are still writing that message.
     """
@@ -58,24 +59,24 @@ class Rejection:
         self._error = error
 
     def received(self, message: bytes) -> None:
-        """See ``CallHandler``."""
+        """Ignore the request `message`, and end the rejected call with its error."""
         self.half_closed()
 
     def half_closed(self) -> None:
-        """See ``CallHandler``."""
+        """End the rejected call with its error status and message."""
         error = self._error
         code = (ERROR_KEY, ErrorCode.Name(error.code))
         self._call.finish(status_of(error), error.message, [code])
 
     def writable(self) -> None:
-        """See ``CallHandler``."""
+        """Do nothing, because a rejected call sends no response messages."""
 
     def cancelled(self) -> None:
-        """See ``CallHandler``."""
+        """Do nothing, because a rejected call has no work to cancel."""
 
 
 class Router:
-    """Routes the calls of one connection.
+    """Authorizes each call on one HTTP/2 connection, and selects its handler by the request path.
 
     ``methods`` is keyed by path. ``open_plain`` returns the handler of a request that is not gRPC.
     """
@@ -136,7 +137,10 @@ class Router:
         call.account()
 
     def _admit(self, call: Call, key: tuple[bytes, bytes]) -> Authorization | None:
-        """Authorize `call` and return the result, or reject the call and return None."""
+        """Check that the client may make `call`. `key` holds the call's path and credentials.
+        Return an ``Authorization`` if the call is allowed. Otherwise reject the call and return
+        None.
+        """
         path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
         method = self._methods.get(key[0])
         if method is None:

@@ -57,7 +57,9 @@ class Http2Server:
     def serve(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> "Http2Protocol":
-        """Take over a connection. `first` holds the bytes that were already received."""
+        """Start serving HTTP/2 on `transport`, and return the new asyncio protocol. `first` holds
+        the bytes that were already received.
+        """
         protocol = Http2Protocol(self, connection)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
@@ -72,7 +74,7 @@ class Http2Server:
         return protocol
 
     def forget(self, protocol: "Http2Protocol") -> None:
-        """Remove a closed connection."""
+        """Stop tracking `protocol`, whose HTTP/2 connection has closed."""
         self._protocols.pop(protocol, None)
         if not self._protocols and self._timer is not None:
             self._timer.cancel()
@@ -108,7 +110,9 @@ class Http2Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether all connections are shutting down and only bidirectional calls remain."""
+        """Whether a shutdown need not wait for any HTTP/2 connection. That is the case if each open
+        connection has sent GOAWAY and has only bidirectional streaming calls left.
+        """
         return all(protocol.http2.is_drained for protocol in self._protocols)
 
     async def wait_closed(self, seconds: float) -> None:

@@ -95,7 +95,9 @@ class TaskCall:
         return message
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """See ``Stream``."""
+        """Pass each request message to the callback `consumer` as it arrives. If `consumer` is
+        None, keep messages for :meth:`read` instead.
+        """
         self._consumer = consumer
         if consumer is not None and self._message is not None:
             self.received(self._take(self._message))
@@ -107,14 +109,16 @@ class TaskCall:
         await self.wait_for_capacity(0)
 
     def post(self, message: bytes, /) -> None:
-        """See ``Stream``."""
+        """Send the response `message` without waiting for send capacity. Raise StreamBroken if the
+        call has ended.
+        """
         if self.call.is_over:
             raise StreamBroken("the stream is closed")
         self.call.send(message)
 
     @property
     def is_full(self) -> bool:
-        """See ``Stream``."""
+        """Whether too many response bytes are unsent, so that the handler should stop sending."""
         return not self.call.can_send(0)
 
     async def wait_for_capacity(self, size: int) -> None:
@@ -135,14 +139,18 @@ class TaskCall:
         raise Aborted(message)
 
     def interrupt(self, status: Status, message: str, metadata: Metadata) -> None:
-        """End the call from outside its task."""
+        """End the call with `status`, `message` and `metadata`, and cancel the task that serves the
+        call.
+        """
         self.call.finish(status, message, metadata)
         self.cancelled()
 
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """See ``CallHandler``."""
+        """Pass the request `message` to the callback set by :meth:`deliver_to`. If there is no
+        callback, keep the message for :meth:`read`.
+        """
         if self._failure is not None:
             return
         if self._consumer is not None:
@@ -162,16 +170,18 @@ class TaskCall:
             self.call.pin(len(message))
 
     def half_closed(self) -> None:
-        """See ``CallHandler``."""
+        """Record that the client will send no more messages, so that :meth:`read` reports the end
+        of the request.
+        """
         self._has_ended = True
         self._continue_reading()
 
     def writable(self) -> None:
-        """See ``CallHandler``."""
+        """Wake the task that serves this call, if it is waiting to send a response message."""
         _wake(self._writer)
 
     def cancelled(self) -> None:
-        """See ``CallHandler``."""
+        """Cancel the task that serves this call, if that task has started."""
         if self._task is not None:
             self._task.cancel()
 
