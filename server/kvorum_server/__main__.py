@@ -10,6 +10,7 @@ assertions disabled, because they protect the data.
 """
 
 import asyncio
+import gc
 import os
 import sys
 from collections.abc import Coroutine, Sequence
@@ -67,6 +68,8 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's
     # default interval of 5 ms.
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)
+    # With the default of 700, the collector would examine every request in flight.
+    gc.set_threshold(20_000)
     try:
         return _run(Node(config).run())
     except ConfigError as error:

@@ -72,9 +72,6 @@ from kvorum_server.types import NodeId
 DIRECTORY_SECONDS = 0.9
 """Minimum interval between data directory checks. An idle node ticks once per second."""
 
-YOUNG_OBJECTS_MAX = 20_000
-"""The garbage collector's threshold. With the default, it examines every request in flight."""
-
 HEALTH_SECONDS = 0.15
 """Minimum interval between readiness checks, which run on the next tick after it."""
 
@@ -232,7 +229,6 @@ class Node:
         await server.start()
         gc.collect()
         gc.freeze()
-        gc.set_threshold(YOUNG_OBJECTS_MAX)
         for name in (signal.SIGTERM, signal.SIGINT):
             self._loop.add_signal_handler(name, self.begin_stop)
         core.start(boot_time())

@@ -35,6 +35,7 @@ SERVER_ONLY = {
     "grpcio": "grpc",
     "grpcio-health-checking": "grpc_health",
     "grpcio-reflection": "grpc_reflection",
+    "ngh2": "ngh2",
     "prometheus-client": "prometheus_client",
     "rocksdict": "rocksdict",
     "structlog": "structlog",

@@ -103,7 +103,7 @@ async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
     await server.start()
     await logged("has no SRV records")
     present.append(nodes[0])
-    await logged("names n1: no running cluster")
+    await logged("names n1; none of them belongs to a running cluster")
     present[:] = nodes
     found = await searching
     server.close()
