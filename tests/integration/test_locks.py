@@ -224,7 +224,10 @@ def test_signal_handler_cannot_acquire_a_lock_that_its_thread_awaits(cluster: Cl
             assert kv.lock("behind itself").try_acquire(), "no waiter may remain in the queue"
         finally:
             signal.signal(signal.SIGUSR1, before)
-    assert losses == ["this thread is already waiting for the lock 'behind itself'"]
+    assert losses == [
+        "this thread is already waiting for the lock 'behind itself'; it cannot acquire it twice "
+        "concurrently"
+    ]
 
 
 async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:

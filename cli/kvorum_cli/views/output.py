@@ -61,7 +61,7 @@ def as_typed(word: str | Path) -> str:
 
 
 def name_of(word: str) -> str | bytes:
-    """Return the command-line argument `word` as str if it is valid UTF-8, otherwise as bytes. A
+    r"""Return the command-line argument `word` as str if it is valid UTF-8, otherwise as bytes. A
     str is preferred because it is more readable in the SDK's error messages.
 
     >>> name_of("nightly"), name_of("\udcff")
