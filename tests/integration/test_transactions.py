@@ -198,7 +198,7 @@ async def test_exception_in_the_block_writes_nothing(kv: AsyncClient) -> None:
     with pytest.raises(ZeroDivisionError):
         await fail()
     assert await kv.count() == 0
-    with pytest.raises(InvalidRequest, match="over"):
+    with pytest.raises(InvalidRequest, match="has ended"):
         t.put("a", "1")
     with pytest.raises(InvalidRequest, match="id"):
         assert t.id
