@@ -4,6 +4,7 @@ Only the ports differ. In the expected output, ``...`` matches any text, and CLU
 cluster ID, which later commands reuse.
 """
 
+import asyncio
 import os
 import re
 import signal
@@ -13,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.test_readme import run, steps
-from tests.kit.cluster import free_ports
+from tests.kit.cluster import eventually, free_ports
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/operate/backup-and-repair.md"
 REHEARSALS = dict(
@@ -40,6 +41,25 @@ def end_all(directory: Path) -> None:
             os.kill(int(file.read_text()), signal.SIGKILL)
 
 
+def run_step(command: str, endpoints: str, directory: Path) -> str:
+    """Run `command`. If it starts a node in the background, wait until the node has loaded.
+
+    On a busy machine, loading can take longer than the timeout of the next command.
+    """
+    background = re.search(r">(\S+\.log) 2>&1 &", command)
+    if background is None:
+        return run(command, endpoints, directory)
+    log = directory / background[1]
+    log.unlink(missing_ok=True)
+    shown = run(command, endpoints, directory)
+
+    async def has_logged() -> bool:
+        return log.exists() and log.stat().st_size > 0
+
+    asyncio.run(eventually(has_logged, f"the node has written to {log.name}"))
+    return shown
+
+
 def test_docs_contain_three_recovery_procedures() -> None:
     assert len(REHEARSALS) == 3
 
@@ -60,7 +80,7 @@ def test_recovery_procedure_matches_the_docs(disaster: str, tmp_path: Path) -> N
             if command.startswith(ENDPOINTS):
                 endpoints = command.removeprefix(ENDPOINTS)
                 continue
-            shown = run(command.replace("CLUSTER_ID", cluster_id), endpoints, tmp_path)
+            shown = run_step(command.replace("CLUSTER_ID", cluster_id), endpoints, tmp_path)
             found = expected(output).fullmatch(shown)
             assert found, f"$ {command}\n{shown}"
             cluster_id = found.groupdict().get("id") or cluster_id
