@@ -254,7 +254,7 @@ async def test_removal_that_would_lose_quorum_is_rejected_with_a_reason(
             await eventually(is_missed, "the other nodes know of the removal")
         answer = await kvorum(cluster, "member", "remove", others[0].name, "--no-wait")
         assert answer.code == 5
-        assert f"{victim.name} not connected" in answer.notes
+        assert f"{victim.name} is not connected" in answer.notes
         assert sorted(await identities(cluster)) == ["n1", "n2", "n3"]
 
 
