@@ -14,6 +14,7 @@ MODULES = (
     "grpc",
     "grpc_health",
     "grpc_reflection",
+    "ngh2",
     "prometheus_client",
     "rocksdict",
     "structlog",

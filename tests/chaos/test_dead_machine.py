@@ -54,6 +54,6 @@ async def test_silent_machine_failure_is_detected_by_all_peers(tmp_path: Path) -
             await eventually(is_out_of_the_cluster, "the other nodes report n3 as disconnected")
             rejected = run(net, *KVORUM, *endpoints, "member", "remove", "n2", "--no-wait")
             assert rejected.returncode == 5, rejected
-            assert "n3 not connected" in rejected.stderr
+            assert "n3 is not connected" in rejected.stderr
         finally:
             cluster.end()
