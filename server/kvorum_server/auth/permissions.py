@@ -43,8 +43,8 @@ class Permissions:
             grants.append(Grant(key=FIRST_KEY, range_end=TO_THE_END, read=True))
         capabilities = frozenset(capability for role in roles for capability in role.capabilities)
         return cls(
-            _bounds(grant for grant in grants if grant.read),
-            _bounds(grant for grant in grants if grant.write),
+            _bounds([grant for grant in grants if grant.read]),
+            _bounds([grant for grant in grants if grant.write]),
             capabilities | {"status"} if capabilities & IMPLY_STATUS else capabilities,
         )
 
