@@ -117,6 +117,13 @@ class Config:
         "name of a proxy. The nodes' own names are always allowed.",
     )
 
+    etcd_tag: str = _option(
+        "",
+        "Hash tag under which etcd's API stores its keys, as {TAG}KEY, so that they are all in one "
+        "partition. Required for that API in a cluster with several partitions, and must be the "
+        "same on all nodes; empty = etcd's and kvorum's clients share the same keys.",
+    )
+
     # TLS
     tls_certificate: str = _option(
         "",
@@ -468,6 +475,8 @@ class Config:
                 f"to {FEATURE_LEVEL}"
             )
         _check_tls(self)
+        if "{" in self.etcd_tag or "}" in self.etcd_tag:
+            raise ConfigError(f"etcd_tag is {self.etcd_tag!r}; give the tag without braces")
         if self.entry_commands_max > 1024:
             raise ConfigError(
                 f"entry_commands_max is {self.entry_commands_max}; it must be at most 1024, the "

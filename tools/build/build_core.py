@@ -46,6 +46,7 @@ MODULES = (
     *("gateway/direct_calls", "gateway/limits", "gateway/local_requests"),
     *("gateway/requests", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
     *("gateway/subscription", "gateway/watch_call"),
+    *("etcd/direct_calls", "etcd/keyspace", "etcd/selection", "etcd/writes"),
 )
 
 MYPY_OPTIONS = ("--ignore-missing-imports",)

@@ -287,6 +287,7 @@ class Dispatcher:
             for route in served:
                 route.confirm(link, now)
                 route.record_log_time(link, replies.log_time, now)
+                route.term, route.revision = replies.term, replies.revision
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route)
 

@@ -47,12 +47,14 @@ class Route:
         "redirects",
         "rejections",
         "responded_at",
+        "revision",
         "search_at",
         "session",
         "share",
         "steps",
         "target",
         "targeted_at",
+        "term",
         "trusted",
         "urgent",
     )
@@ -75,6 +77,8 @@ class Route:
         self.cursor = 0
         self.steps = 0
         """The number of endpoints tried since the group last responded."""
+        self.term = self.revision = 0
+        """The group's consensus term and revision, according to its latest response."""
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False

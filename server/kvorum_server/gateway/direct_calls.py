@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 
 from kvorum import KvorumError, UnknownOutcome
 from kvorum._core.call import CommandCall, QueryCall, Request
+from kvorum._core.results import Decoder
 from kvorum._core.route import Route
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
@@ -182,7 +183,7 @@ class DirectCall(ABC):
     def set_exception(self, error: KvorumError) -> None:
         """End the call with the status for `error`."""
         self._release()
-        self._call.finish(*ending_for(error))
+        self._finish(error)
 
     # --- LocalRequest ---
 
@@ -211,6 +212,9 @@ class DirectCall(ABC):
         return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
 
     # --- Shared steps ---
+
+    def _finish(self, error: KvorumError) -> None:
+        self._call.finish(*ending_for(error))
 
     def _give_up(self) -> None:
         if self._request is not None and self._caller is not None:
@@ -264,9 +268,9 @@ class DirectCall(ABC):
         requester.clients.keep_open(self._caller, self._task)
 
 
-class GetCall(DirectCall):
-    """Serves one ``Get`` gRPC call. It reads from a replica on this node if possible, and otherwise
-    through the client library.
+class DirectRead(DirectCall):
+    """Serves a gRPC call that reads one key. It reads from a replica on this node if possible, and
+    otherwise through the client library.
     """
 
     def __init__(self, requester: Requester, call: Call) -> None:
@@ -274,15 +278,25 @@ class GetCall(DirectCall):
         self._message = b""
         self._query: wire.Query
 
-    def _start(self, message: bytes) -> None:
-        requester, request = self._requester, parse(api.GetRequest, message)
-        key, is_stale = request.key, request.HasField("max_staleness_ms")
-        self._message, self._query = message, get_query(request, is_stale)
+    @abstractmethod
+    def _decoder(self) -> Decoder[Any]:
+        """Return the decoder whose output the client library passes to ``set_result``."""
+
+    @abstractmethod
+    def _restarted(self) -> "DirectRead":
+        """Return a new handler for the same call."""
+
+    @abstractmethod
+    def succeeded(self, result: bytes) -> None:
+        """Respond to the call with `result`, the encoded Result from this node's replica."""
+
+    def _read(self, message: bytes, key: bytes, query: wire.Query, is_stale: bool) -> None:
+        """Send `query`, the get of `key` that the request `message` requires."""
+        requester = self._requester
+        self._message, self._query = message, query
         if requester.origin:
-            self._query.origin = requester.origin
-        self._is_local = requester.local.add_query(
-            self, key, self._query, is_stale, requester.identity
-        )
+            query.origin = requester.origin
+        self._is_local = requester.local.add_query(self, key, query, is_stale, requester.identity)
         if not self._is_local:
             self._send()
 
@@ -292,11 +306,8 @@ class GetCall(DirectCall):
         route = caller.route(table, query.get.key, stale=query.consistency == wire.Query.STALE)
         now = self._requester.loop.time()
         timeout = self._timeout(now)
-        self._dispatch(caller, QueryCall(route, query, GET, self, now + timeout, timeout))
-
-    def set_result(self, response: Message) -> None:
-        """Handle the `response` to a Get that was sent through the client library."""
-        self._respond(response.SerializeToString())
+        request = QueryCall(route, query, self._decoder(), self, now + timeout, timeout)
+        self._dispatch(caller, request)
 
     def _respond(self, response: bytes) -> None:
         """Send the encoded `response`. If the connection has too much unsent data, discard the
@@ -310,10 +321,6 @@ class GetCall(DirectCall):
             self._is_done, self._request = True, None
             call.wait_for_capacity(len(response))
 
-    def succeeded(self, result: bytes) -> None:
-        """Respond to the call with `result`, the encoded Result from this node's replica."""
-        self._respond(payload_of(result))
-
     def _forward(self, error: wire.Error) -> None:
         self._send()
 
@@ -324,12 +331,101 @@ class GetCall(DirectCall):
         The retry uses a new handler, because the dispatcher may still refer to this one.
         """
         self._release()
-        again = self._call.handler = GetCall(self._requester, self._call)
+        again = self._call.handler = self._restarted()
         self._call.received_at = self._requester.loop.time()
         again.received(self._message)
 
 
-class WriteCall(DirectCall):
+class GetCall(DirectRead):
+    """Serves one ``Get`` gRPC call."""
+
+    def _start(self, message: bytes) -> None:
+        request = parse(api.GetRequest, message)
+        is_stale = request.HasField("max_staleness_ms")
+        self._read(message, request.key, get_query(request, is_stale), is_stale)
+
+    def _decoder(self) -> Decoder[Any]:
+        return GET
+
+    def _restarted(self) -> DirectRead:
+        return GetCall(self._requester, self._call)
+
+    def succeeded(self, result: bytes) -> None:
+        """Respond to the call with `result`, the encoded Result from this node's replica."""
+        self._respond(payload_of(result))
+
+    def set_result(self, response: Message) -> None:
+        """Handle the `response` to a Get that was sent through the client library."""
+        self._respond(response.SerializeToString())
+
+
+class DirectWrite(DirectCall):
+    """Serves a gRPC call with one command. It proposes the command to a replica on this node if
+    that is the leader, and otherwise sends it through the client library.
+    """
+
+    def __init__(self, requester: Requester, call: Call) -> None:
+        super().__init__(requester, call)
+        self._batch = wire.CommandBatch()
+        self._size_bytes = 0
+
+    @abstractmethod
+    def _applied(self, result: bytes) -> None:
+        """Respond to the call with `result`, the encoded Result from this node's replica."""
+
+    def _write(self, message: bytes, command: wire.Submission) -> None:
+        """Send `command`, the only one in ``_batch``, which the request `message` requires."""
+        self._size_bytes = len(message)
+        if self._requester.origin:
+            command.origin = self._requester.origin
+        self._send()
+
+    def _command_call(self, caller: Caller, group: int, decoder: Decoder[Any]) -> CommandCall:
+        now = self._requester.loop.time()
+        route, timeout = caller.dispatcher.route(group), self._timeout(now)
+        return CommandCall(route, self._batch, decoder, self, now + timeout, timeout)
+
+    def _dispatch(self, caller: Caller, request: Request) -> None:
+        assert isinstance(request, CommandCall)
+        requester, route = self._requester, request.route
+        if self._size_bytes <= LOCAL_WRITE_BYTES_MAX and requester.local.leads(route.group):
+            request.sent_at = now = requester.loop.time()
+            session = route.session
+            # The dispatcher opens a session if there is none.
+            if not request.encoded and session and session.usable(now) and session.has_capacity():
+                request.encode_with(session)
+            if request.encoded:
+                self._request, self._is_local = request, True
+                requester.local.add_command(self, route.group, request.encoded, requester.identity)
+                return
+        super()._dispatch(caller, request)
+
+    def succeeded(self, result: bytes) -> None:
+        """Complete the call with `result`, the encoded Result from this node's replica."""
+        command, self._is_local = self._request, False
+        assert isinstance(command, CommandCall)
+        if command.session is not None:
+            command.session.answered(command.sequence, command.sent_at)
+        self._applied(result)
+
+    def _forward(self, error: wire.Error) -> None:
+        command = self._request
+        assert isinstance(command, CommandCall)
+        assert self._caller is not None
+        command.uncertain = error.code == wire.UNCERTAIN
+        try:
+            if command.session is None:
+                # Without a session the client counted as idle, and may have been replaced.
+                self._caller = self._requester.caller()
+                command.route = self._caller.dispatcher.route(command.route.group)
+            self._caller.submit(command)
+        except KvorumError as failure:
+            if command.uncertain:
+                raise UnknownOutcome(f"the write may or may not be applied: {failure}") from None
+            raise
+
+
+class WriteCall(DirectWrite):
     """Serves one gRPC write call: ``Put``, ``Delete``, ``Increment``, ``CompareAndSet``
     or ``Txn``.
     """
@@ -337,22 +433,17 @@ class WriteCall(DirectCall):
     def __init__(self, method: WriteMethod, requester: Requester, call: Call) -> None:
         super().__init__(requester, call)
         self._method = method
-        self._batch = wire.CommandBatch()
         self._key: bytes | None = None
-        self._size_bytes = 0
         self._has_request_id = False
 
     def _start(self, message: bytes) -> None:
         request: Any = parse(self._method.request, message)
-        self._size_bytes = len(message)
         command = self._batch.submissions.add()
         self._key = self._method.fill(command, request)
         if request.request_id:
             self._has_request_id = True
             add_request_id(command, request.request_id)
-        if self._requester.origin:
-            command.origin = self._requester.origin
-        self._send()
+        self._write(message, command)
 
     def _is_ready(self, caller: Caller) -> bool:
         lacks_level = self._has_request_id and self._requester.level() < REQUEST_IDS_LEVEL
@@ -377,57 +468,17 @@ class WriteCall(DirectCall):
         assert table is not None
         txn = self._batch.submissions[0].txn if key is None else None
         group = table.group_of(key or b"") if txn is None else table.group_of_txn(txn)
-        now = self._requester.loop.time()
-        route, timeout = caller.dispatcher.route(group), self._timeout(now)
-        command = CommandCall(
-            route, self._batch, self._method.decoder, self, now + timeout, timeout
-        )
+        command = self._command_call(caller, group, self._method.decoder)
         if self._has_request_id:
             command.encode_alone(repeatable=True)
         self._dispatch(caller, command)
 
-    def _dispatch(self, caller: Caller, request: Request) -> None:
-        assert isinstance(request, CommandCall)
-        requester, route = self._requester, request.route
-        if self._size_bytes <= LOCAL_WRITE_BYTES_MAX and requester.local.leads(route.group):
-            request.sent_at = now = requester.loop.time()
-            session = route.session
-            # The dispatcher opens a session if there is none.
-            if not request.encoded and session and session.usable(now) and session.has_capacity():
-                request.encode_with(session)
-            if request.encoded:
-                self._request, self._is_local = request, True
-                requester.local.add_command(self, route.group, request.encoded, requester.identity)
-                return
-        super()._dispatch(caller, request)
-
-    def succeeded(self, result: bytes) -> None:
-        """Complete the call with `result`, the encoded Result from this node's replica."""
-        command, self._is_local = self._request, False
-        assert isinstance(command, CommandCall)
-        if command.session is not None:
-            command.session.answered(command.sequence, command.sent_at)
+    def _applied(self, result: bytes) -> None:
         if self._method.decoder.arm == "txn":
-            self.set_result(command.decode(wire.Result.FromString(result)))
+            self.set_result(self._method.decoder.decode(wire.Result.FromString(result)))
         else:
             self._release()
             self._call.respond(payload_of(result))
-
-    def _forward(self, error: wire.Error) -> None:
-        command = self._request
-        assert isinstance(command, CommandCall)
-        assert self._caller is not None
-        command.uncertain = error.code == wire.UNCERTAIN
-        try:
-            if command.session is None:
-                # Without a session the client counted as idle, and may have been replaced.
-                self._caller = self._requester.caller()
-                command.route = self._caller.dispatcher.route(command.route.group)
-            self._caller.submit(command)
-        except KvorumError as failure:
-            if command.uncertain:
-                raise UnknownOutcome(f"the write may or may not be applied: {failure}") from None
-            raise
 
     def set_result(self, response: Message) -> None:
         """Send `response`. If it has truncated txn reads, fetch the rest of them first."""

@@ -5,7 +5,6 @@ without a client library. The node routes and retries their requests with the re
 library. It reaches its own replicas in memory, and other nodes over one stream per user.
 """
 
-import asyncio
 import contextlib
 import dataclasses
 import random
@@ -15,7 +14,7 @@ from typing import Protocol
 
 from kvorum import AsyncClient, ClientClosed, KvorumError
 from kvorum._io.channel import Dialled
-from kvorum_proto.command_pb2 import UNAVAILABLE, Error, ErrorCode
+from kvorum_proto.command_pb2 import Error, ErrorCode
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
@@ -28,6 +27,7 @@ from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
+from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
 from kvorum_server.gateway.requests import WRITE_METHODS
 from kvorum_server.gateway.statuses import ending_for
@@ -45,7 +45,6 @@ from kvorum_server.transport.status import ERROR_KEY
 SERVICE = "/kvorum.v1.Store/"
 SESSION = "KV/Session"
 WATCH = "KV/Watch"
-CREDENTIALS_CHECK_SECONDS = 1.0
 
 
 class LocalNode(Protocol):
@@ -93,11 +92,8 @@ class Gateway:
         """The gateway as the caller of its own node."""
         self._local = LocalRequests(node.manager, node.clients, node.sessions, self._own_caller)
         self._limits = Limits(node.config)
-        self._streaming: dict[tuple[str, RemoteCaller, bool], dict[TaskCall, None]] = {}
-        """The streaming calls, by method, caller and whether they started without auth."""
-        self._timer: asyncio.TimerHandle | None = None
-        self._is_stopping = False
-        node.watches.revalidate_subscribers = self._check_credentials
+        self.streams = OpenStreams(guard)
+        node.watches.revalidate_subscribers = self.streams.check_credentials
         streams = Streams(node.watches, node.manager, node.config)
         handlers: dict[str, Callable[..., CallHandler]] = {
             "Get": GetCall,
@@ -129,17 +125,11 @@ class Gateway:
 
     def begin_shutdown(self) -> None:
         """End all watches, because they would never finish. Callers resume on another node."""
-        self._is_stopping = True
-        for (method, _, _), contexts in list(self._streaming.items()):
-            if method == "Watch":
-                for context in list(contexts):
-                    context.interrupt(*ending_for(ClientClosed()))
+        self.streams.begin_shutdown()
 
     async def close(self) -> None:
         """End all ``kvorum.v1.Store`` calls, and close the internal clients that served them."""
-        self.begin_shutdown()
-        if self._timer is not None:
-            self._timer.cancel()
+        self.streams.close()
         self._local.close()
         await self._clients.close()
 
@@ -176,7 +166,8 @@ class Gateway:
 
     # --- Calls ---
 
-    def _requester(self, caller: RemoteCaller) -> Requester:
+    def requester(self, caller: RemoteCaller) -> Requester:
+        """Return the state with which to serve the calls of `caller`, an authorized client."""
         # A command's origin is stored in the log, so it is omitted where nothing can use it.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         return Requester(
@@ -191,10 +182,10 @@ class Gateway:
         )
 
     def _bind(self, handler: Callable[..., CallHandler], caller: RemoteCaller) -> OpenCall:
-        return partial(handler, self._requester(caller))
+        return partial(handler, self.requester(caller))
 
     def _bind_task(self, serve: Serve, caller: RemoteCaller) -> OpenCall:
-        run = partial(self._run, serve, self._requester(caller))
+        run = partial(self._run, serve, self.requester(caller))
 
         def open_call(call: Call) -> CallHandler:
             return TaskCall(call, caller, run, self._tasks)
@@ -220,42 +211,19 @@ class Gateway:
         context: TaskCall,
     ) -> None:
         """Serve a streaming call until it ends or the caller's credentials become invalid."""
-        if self._is_stopping and method == "Watch":
-            raise ClientClosed()
-        key = (method, context.caller, requester.identity is None)
-        self._streaming.setdefault(key, {})[context] = None
-        self._schedule_check()
-        try:
-            await serve(requester, client, message, context)
-        finally:
-            del self._streaming[key][context]
-            if not self._streaming[key]:
-                del self._streaming[key]
 
-    def _schedule_check(self) -> None:
-        if self._timer is None and self._streaming:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_periodically)
-
-    def _check_periodically(self) -> None:
-        """Detect expired tokens, which involve no change of the accounts."""
-        self._timer = None
-        self._check_credentials()
-        self._schedule_check()
-
-    def _check_credentials(self) -> None:
-        for (method, caller, is_anonymous), contexts in list(self._streaming.items()):
-            error = self._guard.authorize(f"Store/{method}", caller)
-            if error is None and is_anonymous and self._guard.identity(caller) is not None:
-                error = Error(
-                    code=UNAVAILABLE,
-                    message="auth was enabled after this call started; start the call again with "
-                    "credentials",
-                )
-            if error is not None:
+        def interrupt(error: Error | None) -> None:
+            if error is None:
+                context.interrupt(*ending_for(ClientClosed()))
+            else:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
-                for context in list(contexts):
-                    context.interrupt(status_of(error), error.message, [code])
+                context.interrupt(status_of(error), error.message, [code])
+
+        caller, identity, is_endless = context.caller, requester.identity, method == "Watch"
+        with self.streams.hold(
+            f"Store/{method}", caller, identity, interrupt, is_endless=is_endless
+        ):
+            await serve(requester, client, message, context)
 
 
 def reachable(listen: str) -> str:

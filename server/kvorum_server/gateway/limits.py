@@ -63,9 +63,10 @@ class StreamLimit:
 
 
 class Limits:
-    """One node's limits on concurrent ``kvorum.v1.Store`` calls: unary calls, scans and watches."""
+    """One node's limits on the calls that its gateway serves: unary calls, scans and watches."""
 
     def __init__(self, config: Config) -> None:
+        self.value_bytes_max = config.value_bytes_max
         self._calls = FairShareLimiter(
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
         )

@@ -198,6 +198,8 @@ class Queries:
             return result
         on_done = self._remember_count() if counts_all else None
         snapshot = self._engine.snapshot()
+        if query.revision == versions.revision:
+            query = _without_revision(query)  # the current rows are faster to read
         rows = range_rows(snapshot, self._history, query)
         budget = None if query.count_only else Budget(self._config)
         page = Page(query, versions.revision, Result(), budget)
@@ -247,6 +249,13 @@ class Queries:
                 break
             _describe(answer.leases.add(), identity, lease, log_time)
         return result
+
+
+def _without_revision(query: Range) -> Range:
+    current = Range()
+    current.CopyFrom(query)
+    current.revision = 0
+    return current
 
 
 def _describe(info: LeaseInfo, identity: int, lease: LeaseState, log_time: int) -> None:

@@ -35,6 +35,7 @@ from kvorum_server.discovery.members import view_of
 from kvorum_server.discovery.name_server import NameServer
 from kvorum_server.discovery.rate_limit import Counts
 from kvorum_server.discovery.search import RETRY_SECONDS, find_cluster, search
+from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
@@ -210,11 +211,12 @@ class Node:
         guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
+        self.etcd = EtcdApi(core, self.gateway, guard=guard, logins=logins, tasks=tasks)
         http = self._make_http(guard, logins)
         self._server = server = Server(
             self.config,
             self._make_handlers(logins),
-            self.gateway.methods,
+            {**self.gateway.methods, **self.etcd.grpc_methods},
             http=http,
             guard=guard,
             level=lambda: core.manager.directory.level,

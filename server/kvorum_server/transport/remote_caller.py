@@ -37,3 +37,13 @@ class RemoteCaller:
         (True, False)
         """
         return ip_address(self.host).is_loopback
+
+
+def token_in(credentials: str) -> str:
+    """Return the token in an ``Authorization`` header, or an empty string for another scheme.
+
+    >>> token_in("Bearer abc"), token_in("abc"), token_in("Basic abc")
+    ('abc', 'abc', '')
+    """
+    scheme, _, token = credentials.rpartition(" ")
+    return token if scheme in ("", "Bearer") else ""

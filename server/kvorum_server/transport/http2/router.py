@@ -10,7 +10,7 @@ from kvorum_server.transport.call_guard import Authorize, NoLogin, requirement_o
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallHandler
 from kvorum_server.transport.http2.messages import parse_timeout
-from kvorum_server.transport.remote_caller import RemoteCaller
+from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import ERROR_KEY, Status
 
 HeaderFields: TypeAlias = tuple[tuple[bytes, bytes], ...]
@@ -18,7 +18,6 @@ OpenCall: TypeAlias = Callable[[Call], CallHandler]
 
 PACKAGE: Final = "kvorum.v1."
 """Omitted from the method names in ``call_guard``, which frame streams share."""
-BEARER: Final = "Bearer "
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
@@ -30,10 +29,14 @@ UNLIMITED_CALL_BYTES: Final = 16 << 10
 class Method:
     """A gRPC method that the server offers. ``bind`` takes a client's address and credentials, and
     returns a factory. The factory creates one handler for each call from that client.
+
+    ``explain`` returns the status and message for a caller that is not authorized, if the method's
+    clients expect other ones than kvorum's.
     """
 
     bind: Callable[[RemoteCaller], OpenCall]
     kind: int = UNARY
+    explain: Callable[[Error, RemoteCaller], tuple[Status, str]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,9 +57,10 @@ class Rejection:
     Some clients lose a status that arrives while they are still writing that message.
     """
 
-    def __init__(self, call: Call, error: Error) -> None:
+    def __init__(self, call: Call, error: Error, ending: tuple[Status, str] | None) -> None:
         self._call = call
-        self._error = error
+        self._code = ErrorCode.Name(error.code)
+        self._ending = (status_of(error), error.message) if ending is None else ending
 
     def received(self, message: bytes) -> None:
         """Ignore the request `message`, and end the rejected call with its error."""
@@ -64,9 +68,7 @@ class Rejection:
 
     def half_closed(self) -> None:
         """End the rejected call with its error status and message."""
-        error = self._error
-        code = (ERROR_KEY, ErrorCode.Name(error.code))
-        self._call.finish(status_of(error), error.message, [code])
+        self._call.finish(self._ending[0], self._ending[1], [(ERROR_KEY, self._code)])
 
     def writable(self) -> None:
         """Do nothing, because a rejected call sends no response messages."""
@@ -93,7 +95,7 @@ class Router:
         self._authorize = authorize
         self._open_plain = open_plain
         self._authorizations: dict[tuple[bytes, bytes], Authorization] = {}
-        """Keyed by the path and the ``authorization`` header."""
+        """Keyed by the path and the credentials."""
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
@@ -114,7 +116,8 @@ class Router:
         if headers[b":method"] != b"POST":
             call.finish_with([(b":status", b"405"), (b"allow", b"POST")])
             return
-        key = (path, headers.get(b"authorization", b""))
+        # etcd's clients send their token without a scheme, under either name.
+        key = (path, headers.get(b"authorization") or headers.get(b"token", b""))
         authorization = self._authorizations.get(key) or self._admit(call, key)
         if authorization is None:
             return
@@ -147,12 +150,13 @@ class Router:
             call.finish(Status.UNIMPLEMENTED, f"this node has no method {shorten(path)!r}")
             return None
         name, connection = path[1:].removeprefix(PACKAGE), self._connection
-        token = credentials.removeprefix(BEARER) if credentials.startswith(BEARER) else ""
-        caller = connection.calls(token)
+        caller = connection.calls(token_in(credentials))
         reason = connection.check_tls(name)
         error = Error(code=UNAUTHENTICATED, message=reason) if reason else None
         if error := error or self._authorize(name, caller):
-            call.kind, call.handler = method.kind, Rejection(call, error)
+            explain = None if reason else method.explain
+            ending = None if explain is None else explain(error, caller)
+            call.kind, call.handler = method.kind, Rejection(call, error, ending)
             return None
         connection.served(name)
         required = requirement_of(name)

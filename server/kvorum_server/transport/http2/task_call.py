@@ -121,6 +121,10 @@ class TaskCall:
         """Whether too many response bytes are unsent, so that the handler should stop sending."""
         return not self.call.can_send(0)
 
+    def can_send(self, size: int) -> bool:
+        """Return whether the call has capacity for a response message of `size` bytes."""
+        return self.call.can_send(size)
+
     async def wait_for_capacity(self, size: int) -> None:
         """Wait until a message of `size` bytes may be sent."""
         while not self.call.can_send(size):

@@ -116,7 +116,7 @@ async def test_watches_cancelled_during_writes_are_released(tmp_path: Path) -> N
             watch.cancel()
             await start_call(setup.channel, api.PutRequest(key=b"k"))
         await setup.wait_for_attached(0)
-        assert not setup.node.gateway._streaming
+        assert not setup.node.gateway.streams
 
 
 async def test_present_items_precede_the_first_resume_position(tmp_path: Path) -> None:

@@ -1,0 +1,117 @@
+"""The keys that etcd's clients see, and the one partition that stores them.
+
+Revisions, leases and watches belong to a partition, so an etcd keyspace cannot span several. With
+``etcd_tag``, every key gets that hash tag as a prefix, which selects one partition.
+"""
+
+from typing import Final
+
+from kvorum._core.route import Route
+from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.wire.tokens import partition_of
+from kvorum_server.etcd.errors import EMPTY_KEY, NO_LEADER, EtcdError, kvorum_failure
+from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.transport.status import Status
+
+ETCD_VERSION: Final = "3.5.13"
+"""The version that the node reports. Kubernetes requests watch progress only from this one on."""
+
+RESERVED_KEY: Final = kvorum_failure(
+    Status.INVALID_ARGUMENT, "keys that begin with a zero byte are reserved; use another key"
+)
+
+
+class Keyspace:
+    """Converts between etcd's keys and the stored ones, and fills in response headers.
+
+    Raise EtcdError if the node has not joined a cluster yet, or if the cluster has several
+    partitions and `tag` is empty.
+    """
+
+    def __init__(self, manager: ReplicaManager, tag: str) -> None:
+        bootstrap = manager.bootstrap
+        if bootstrap is None:
+            raise EtcdError(NO_LEADER)
+        if bootstrap.partitions > 1 and not tag:
+            reason = (
+                f"this cluster has {bootstrap.partitions} partitions, but etcd's API needs all its "
+                "keys in one; start every node with the same --etcd-tag NAME"
+            )
+            raise EtcdError(kvorum_failure(Status.FAILED_PRECONDITION, reason))
+        self._manager = manager
+        self.prefix = b"{" + tag.encode() + b"}" if tag else b""
+        self.group = partition_of(self.prefix, bootstrap.partitions) + 1
+        self.cluster_id = int.from_bytes(bootstrap.cluster_id[:8], "big")
+        self._term = 1
+        self._revision = 1
+
+    # --- Keys ---
+
+    def stored_key(self, key: bytes) -> bytes:
+        """Return the stored form of etcd's `key`. Raise EtcdError if it is empty or reserved."""
+        if not key:
+            raise EtcdError(EMPTY_KEY)
+        if key.startswith(RESERVED):
+            raise EtcdError(RESERVED_KEY)
+        return self.prefix + key
+
+    def stored_range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
+        """Return the stored form of etcd's key range. The result excludes the reserved keys, so
+        that deleting all keys does not break kvorum's locks and queues.
+        """
+        if not key or not range_end:
+            return self.stored_key(key), b""
+        start = self.prefix + max(key, FIRST_KEY)
+        if range_end == TO_THE_END:
+            return start, prefix_end(self.prefix)
+        return start, self.prefix + range_end
+
+    def holds(self, stored: bytes) -> bool:
+        """Return whether etcd's clients can see the stored key `stored`."""
+        return stored.startswith(self.prefix) and stored >= self.prefix + FIRST_KEY
+
+    def visible_key(self, stored: bytes) -> bytes:
+        """Return the key under which etcd's clients see the stored key `stored`."""
+        return stored.removeprefix(self.prefix)
+
+    def fill_key_value(self, target: etcd.KeyValue, item: wire.Item) -> None:
+        """Copy the stored `item` into `target`, its etcd equivalent."""
+        target.key = self.visible_key(item.key)
+        target.create_revision = item.create_revision
+        target.mod_revision = item.mod_revision
+        target.version = item.version
+        target.value = item.value
+        if item.lease:
+            target.lease = item.lease
+
+    # --- Headers ---
+
+    def observe(self, route: Route) -> None:
+        """Record the term and the revision that other nodes have reported through `route`."""
+        self._term = max(self._term, route.term)
+        self._revision = max(self._revision, route.revision)
+
+    @property
+    def term(self) -> int:
+        """The highest consensus term of the partition that this node has seen."""
+        replica = self._manager.replicas.get(self.group)
+        if replica is not None:
+            self._term = max(self._term, replica.consensus.term)
+        return self._term
+
+    @property
+    def revision(self) -> int:
+        """The highest revision of the partition that this node has seen."""
+        replica = self._manager.replicas.get(self.group)
+        if replica is not None:
+            self._revision = max(self._revision, replica.machine.status().revision)
+        return self._revision
+
+    def fill_header(self, header: etcd.ResponseHeader, revision: int = 0) -> None:
+        """Fill in a response's `header`. Pass `revision` if the result has its own."""
+        header.cluster_id = self.cluster_id
+        header.member_id = self._manager.identity
+        header.revision = revision or self.revision
+        header.raft_term = self.term

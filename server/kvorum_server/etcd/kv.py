@@ -1,0 +1,109 @@
+"""The ``KV`` service. ``direct_calls`` serves its most common gRPC calls without a task."""
+
+from kvorum import KvorumError, UnknownOutcome
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.config import Config
+from kvorum_server.etcd.context import Context, EtcdMethod, unary
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.etcd.ranges import RangeReader
+from kvorum_server.etcd.writes import (
+    TxnConversion,
+    add_deleted,
+    fill_put,
+    fill_put_response,
+    fill_txn,
+    operations_of,
+)
+from kvorum_server.transport.status import Status
+
+
+class KvService:
+    """Serves reads, writes and compaction. Other services call its methods too."""
+
+    def __init__(self, config: Config) -> None:
+        self._reader = RangeReader(config)
+        self.range = self._reader.range
+        self.methods: dict[str, EtcdMethod] = {
+            "Range": unary(etcd.RangeRequest, self.range),
+            "Put": unary(etcd.PutRequest, self.put),
+            "DeleteRange": unary(etcd.DeleteRangeRequest, self.delete_range),
+            "Txn": unary(etcd.TxnRequest, self.txn),
+            "Compact": unary(etcd.CompactionRequest, self.compact),
+        }
+
+    async def put(self, context: Context, request: etcd.PutRequest) -> etcd.PutResponse:
+        """Set a key."""
+        command = wire.Submission()
+        fill_put(command.put, request, context.keyspace)
+        result = (await context.command(command)).put
+        response = etcd.PutResponse(header=context.header(result.revision))
+        fill_put_response(response, result, context.keyspace)
+        return response
+
+    async def delete_range(
+        self, context: Context, request: etcd.DeleteRangeRequest
+    ) -> etcd.DeleteRangeResponse:
+        """Delete a key range of any size. A range that exceeds one page takes several revisions."""
+        key, end = context.keyspace.stored_range(request.key, request.range_end)
+        response, size_bytes = etcd.DeleteRangeResponse(), 0
+        while key:
+            delete = wire.DeleteRange(key=key, range_end=end, previous=request.prev_kv)
+            try:
+                result = (await context.command(wire.Submission(delete_range=delete))).delete_range
+            except KvorumError as error:
+                if response.deleted:  # any other error would imply that nothing was deleted
+                    raise UnknownOutcome(f"only a part of the range was deleted: {error}") from None
+                raise
+            add_deleted(response, result, context.keyspace)
+            context.keyspace.fill_header(response.header, result.revision)
+            key, size_bytes = result.next_key, size_bytes + result.ByteSize()
+            if key and size_bytes > self._reader.response_bytes_max:
+                reason = (
+                    f"the first {response.deleted} keys were deleted, but their values exceed half "
+                    "of replies_bytes_max; delete the rest without prev_kv"
+                )
+                raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason))
+        return response
+
+    async def txn(self, context: Context, request: etcd.TxnRequest) -> etcd.TxnResponse:
+        """Evaluate the compares and run one branch atomically."""
+        command, operations = wire.Submission(), operations_of(request)
+        fill_txn(command.txn, request, context.keyspace)
+        if context.requester.identity is not None:
+            await _authorize_past_reads(context, operations)
+        is_read_only = all(operation.HasField("request_range") for operation in operations)
+        result = (await context.command(command, is_idempotent=is_read_only)).txn
+        conversion, size_bytes = TxnConversion(request, result, context.keyspace), 0
+        try:
+            for selection, spans in conversion.missing:
+                await self._reader.fill_from_history(context, selection, spans, size_bytes)
+                size_bytes += selection.size_bytes
+        except KvorumError as error:
+            if is_read_only:
+                raise
+            # Any other error would imply that the txn had no effect.
+            raise UnknownOutcome(f"the txn was applied, but a read failed: {error}") from None
+        return conversion.response
+
+    async def compact(
+        self, context: Context, request: etcd.CompactionRequest
+    ) -> etcd.CompactionResponse:
+        """Discard the history before a revision. Replicas free the space later."""
+        command = wire.Submission(compact=wire.Compact(revision=request.revision))
+        result = (await context.command(command)).compact
+        return etcd.CompactionResponse(header=context.header(result.revision))
+
+
+async def _authorize_past_reads(context: Context, operations: list[etcd.RequestOp]) -> None:
+    """Raise PermissionDenied if the user may not read a range that a txn reads at a past revision.
+
+    Such a range is read after the txn has been applied, which would be too late to reject it.
+    """
+    for operation in operations:
+        read = operation.request_range
+        if read.revision > 0 and read.range_end:
+            key, end = context.keyspace.stored_range(read.key, read.range_end)
+            await context.query(
+                wire.Query(range=wire.Range(key=key, range_end=end, limit=1, keys_only=True))
+            )

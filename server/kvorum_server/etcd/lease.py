@@ -1,0 +1,143 @@
+"""The ``Lease`` service. Its leases exist only in the keyspace's partition."""
+
+import asyncio
+import math
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.config import Config
+from kvorum_server.etcd.context import Context, EtcdMethod, parse, unary
+from kvorum_server.etcd.errors import LEASE_TTL_TOO_LARGE, TIMED_OUT, EtcdError
+
+TTL_SECONDS_MIN = 2
+"""etcd raises a shorter TTL to this one."""
+UNKNOWN_TTL = -1
+POLL_SECONDS = 0.02
+"""How often a revoke call checks whether the remaining keys of a large lease have been deleted."""
+
+
+class LeaseService:
+    """Grants, renews, revokes and describes leases."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self.methods: dict[str, EtcdMethod] = {
+            "LeaseGrant": unary(etcd.LeaseGrantRequest, self.grant),
+            "LeaseRevoke": unary(etcd.LeaseRevokeRequest, self.revoke),
+            "LeaseKeepAlive": EtcdMethod(self._keep_alive, is_endless=True),
+            "LeaseTimeToLive": unary(etcd.LeaseTimeToLiveRequest, self._time_to_live),
+            "LeaseLeases": unary(etcd.LeaseLeasesRequest, self._leases),
+        }
+
+    async def grant(
+        self, context: Context, request: etcd.LeaseGrantRequest
+    ) -> etcd.LeaseGrantResponse:
+        """Create a lease. A TTL below the minimum is raised to it."""
+        ttl = max(request.TTL, TTL_SECONDS_MIN, math.ceil(self._config.lease_ttl_ms_min / 1000))
+        if ttl * 1000 > self._config.lease_ttl_ms_max:
+            raise EtcdError(LEASE_TTL_TOO_LARGE)
+        command = wire.Submission(lease_grant=wire.LeaseGrant(lease=request.ID, ttl_ms=ttl * 1000))
+        result = (await context.command(command)).lease_grant
+        return etcd.LeaseGrantResponse(header=context.header(), ID=result.lease, TTL=ttl)
+
+    async def revoke(
+        self, context: Context, request: etcd.LeaseRevokeRequest
+    ) -> etcd.LeaseRevokeResponse:
+        """Revoke a lease, and wait until all its keys have been deleted."""
+        command = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=request.ID))
+        result = (await context.command(command)).lease_revoke
+        if not result.ending:
+            return etcd.LeaseRevokeResponse(header=context.header(result.revision))
+        query = wire.Query(lease=wire.LeaseQuery(lease=request.ID))
+        for _ in range(math.ceil(context.timeout() / POLL_SECONDS)):
+            await asyncio.sleep(POLL_SECONDS)
+            if not (await context.query(query)).lease.lease.ending:
+                return etcd.LeaseRevokeResponse(header=context.header())
+        raise EtcdError(TIMED_OUT)
+
+    async def _keep_alive(self, context: Context) -> None:
+        """Respond to each renewal in order. Renewals that arrive together share one log entry."""
+        requester, batch_max = context.requester, self._config.lease_keep_alives_max
+        requests: asyncio.Queue[int | Exception | None] = asyncio.Queue(batch_max)
+        with requester.limits.watches.hold(requester.connection, requester.identity):
+            reader = asyncio.create_task(_read_renewals(context, requests))
+            try:
+                while True:
+                    batch = [await requests.get()]
+                    batch += [
+                        requests.get_nowait() for _ in range(min(requests.qsize(), batch_max - 1))
+                    ]
+                    await _renew(context, [one for one in batch if isinstance(one, int)])
+                    if isinstance(batch[-1], Exception):
+                        raise batch[-1]
+                    if batch[-1] is None:
+                        return
+            finally:
+                reader.cancel()
+
+    async def _time_to_live(
+        self, context: Context, request: etcd.LeaseTimeToLiveRequest
+    ) -> etcd.LeaseTimeToLiveResponse:
+        keyspace, response = context.keyspace, etcd.LeaseTimeToLiveResponse(ID=request.ID)
+        limit, next_key = self._config.scan_page_keys_max if request.keys else 0, b""
+        while True:
+            query = wire.Query(lease=wire.LeaseQuery(lease=request.ID, limit=limit, key=next_key))
+            result = (await context.query(query)).lease
+            if not result.HasField("lease") or result.lease.ending:
+                return etcd.LeaseTimeToLiveResponse(
+                    header=context.header(), ID=request.ID, TTL=UNKNOWN_TTL
+                )
+            response.keys.extend(map(keyspace.visible_key, filter(keyspace.holds, result.keys)))
+            if not (next_key := result.next_key):
+                break
+        keyspace.fill_header(response.header)
+        response.TTL = result.lease.remaining_ms // 1000
+        response.grantedTTL = math.ceil(result.lease.ttl_ms / 1000)
+        return response
+
+    async def _leases(
+        self, context: Context, request: etcd.LeaseLeasesRequest
+    ) -> etcd.LeaseLeasesResponse:
+        response, after = etcd.LeaseLeasesResponse(), 0
+        while True:
+            result = (await context.query(wire.Query(leases=wire.LeasesQuery(after=after)))).leases
+            for lease in result.leases:
+                if not lease.ending:
+                    response.leases.add(ID=lease.lease)
+            if not result.more:
+                context.keyspace.fill_header(response.header)
+                return response
+            after = result.leases[-1].lease
+
+
+async def _read_renewals(
+    context: Context, requests: "asyncio.Queue[int | Exception | None]"
+) -> None:
+    """Queue the lease id of each request. End with None, or with the error that occurred."""
+    try:
+        while (message := await context.exchange.read()) is not None:
+            await requests.put(parse(etcd.LeaseKeepAliveRequest, message).ID)
+    except Exception as error:  # noqa: BLE001 - re-raised by the task that serves the call
+        await requests.put(error)
+    else:
+        await requests.put(None)
+
+
+async def _renew(context: Context, leases: list[int]) -> None:
+    """Renew `leases` and send one response for each. A TTL of 0 means that the lease has ended."""
+    if not leases:
+        return
+    requester = context.requester
+    requester.limits.start_call(requester.connection, 0, urgent=True)
+    try:
+        command = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
+        result = (await context.command(command, is_idempotent=True)).lease_keep_alive
+    finally:
+        requester.limits.end_call(requester.connection)
+    header = context.header()
+    for lease, ttl_ms in zip(leases, result.ttl_ms, strict=True):
+        response = etcd.LeaseKeepAliveResponse(
+            header=header, ID=lease, TTL=math.ceil(ttl_ms / 1000)
+        )
+        context.exchange.post(response.SerializeToString())
+    await context.exchange.wait_for_capacity(0)

@@ -1,0 +1,187 @@
+"""Reads a whole range for one response, by joining pages that were read at the same revision."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+
+from kvorum import Busy, Compacted, FutureRevision
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.config import Config
+from kvorum_server.etcd.context import Context
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.etcd.selection import Selection
+from kvorum_server.etcd.spans import CountCache, Span
+from kvorum_server.gateway.user_clients import key_of
+from kvorum_server.transport.status import Status
+
+MEDIUM_READS_MAX = 8
+MEDIUM_BYTES = 8 << 20
+"""At most MEDIUM_READS_MAX responses have more than one page, and only one exceeds this size."""
+
+
+class Reservation:
+    """The memory that one response may use while it is built. Leaving `slots` releases it."""
+
+    def __init__(self, reader: "RangeReader", context: Context, slots: AsyncExitStack) -> None:
+        self._reader = reader
+        self._context = context
+        self._slots = slots
+        self.has_slot = self._is_large = False
+
+    @property
+    def must_wait(self) -> bool:
+        """Whether :meth:`acquire` would have to wait for other responses."""
+        return not self.has_slot and self._reader.medium_reads.locked()
+
+    async def acquire(self) -> None:
+        """Wait until the response may have more than one page."""
+        if not self.has_slot:
+            await self._slots.enter_async_context(self._reader.medium_reads)
+            self.has_slot = True
+
+    async def grow(self, size_bytes: int) -> None:
+        """Wait until the response may have `size_bytes`. Raise EtcdError if it never may."""
+        if size_bytes > self._reader.response_bytes_max:
+            reason = (
+                f"the response would exceed {self._reader.response_bytes_max} bytes, half of "
+                "replies_bytes_max; read the range in pages with a limit, or raise that option"
+            )
+            raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason))
+        if size_bytes > MEDIUM_BYTES and not self._is_large:
+            try:
+                await asyncio.wait_for(
+                    self._context.exchange.wait_for_capacity(size_bytes), self._context.timeout()
+                )
+            except TimeoutError:
+                raise Busy("too many responses are waiting to be sent") from None
+            await self._slots.enter_async_context(self._reader.large_read)
+            self._is_large = True
+
+
+class RangeReader:
+    """Serves the range reads of one node within a memory bound."""
+
+    def __init__(self, config: Config) -> None:
+        self.response_bytes_max = config.replies_bytes_max // 2
+        self.medium_reads = asyncio.Semaphore(MEDIUM_READS_MAX)
+        self.large_read = asyncio.Lock()
+        self._counts = CountCache()
+
+    async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
+        """Return the response to a ``Range`` call."""
+        start, end = context.keyspace.stored_range(request.key, request.range_end)
+        span = Span(start, end, max(request.revision, 0))
+        async with AsyncExitStack() as slots:
+            reservation = Reservation(self, context, slots)
+            while (response := await self._attempt(context, request, span, reservation)) is None:
+                # Nothing is in memory here, so any number of calls may wait.
+                if not context.exchange.can_send(MEDIUM_BYTES):
+                    await slots.aclose()
+                    reservation.has_slot = False
+                    await context.exchange.wait_for_capacity(MEDIUM_BYTES)
+                await reservation.acquire()
+            return response
+
+    async def _attempt(
+        self, context: Context, request: etcd.RangeRequest, span: Span, reservation: Reservation
+    ) -> etcd.RangeResponse | None:
+        """Read `span` and return the response. Return None if the read must start again."""
+        response = etcd.RangeResponse()
+        selection = Selection(request, response, context.keyspace)
+        page = await _read_page(context, span, selection, is_stale=request.serializable)
+        context.keyspace.fill_header(response.header, page.revision)
+        selection.add(page)
+        needs_pages = bool(page.next_key) and not selection.is_full
+        if not context.exchange.can_send(selection.size_bytes) or (
+            needs_pages and reservation.must_wait
+        ):
+            return None
+        pinned = span._replace(revision=span.revision or page.revision)
+        try:
+            await self._read_rest(context, pinned, page, selection, reservation)
+        except Compacted:
+            if span.revision:
+                raise
+            return None  # the client requested the current revision, which always exists
+        selection.finish()
+        return response
+
+    async def fill_from_history(
+        self, context: Context, selection: Selection, spans: Sequence[Span], held_bytes: int
+    ) -> None:
+        """Complete `selection` with the keys of the consecutive `spans`, each at its own revision.
+        The enclosing response already has `held_bytes`.
+        """
+        async with AsyncExitStack() as slots:
+            reservation = Reservation(self, context, slots)
+            await reservation.acquire()
+            for span in reversed(spans) if selection.is_reverse else spans:
+                if selection.is_full:
+                    selection.add_unread(await _count(context, span))
+                    continue
+                page = await _read_past_page(context, span, selection)
+                selection.add(page)
+                await self._read_rest(context, span, page, selection, reservation)
+                await reservation.grow(held_bytes + selection.size_bytes)
+            selection.finish()
+
+    async def _read_rest(
+        self,
+        context: Context,
+        span: Span,
+        page: wire.RangeResult,
+        selection: Selection,
+        reservation: Reservation,
+    ) -> None:
+        """Add the keys of `span` that follow its first `page` to `selection`."""
+        is_reverse, read = selection.is_reverse, page.count
+        while page.next_key and not selection.is_full:
+            await reservation.acquire()
+            page = await _read_past_page(
+                context, span.from_key(page.next_key, is_reverse), selection
+            )
+            selection.add(page)
+            read += page.count
+            await reservation.grow(selection.size_bytes)
+        if not page.next_key:
+            return
+        user, rest = (
+            key_of(context.requester.identity),
+            span.after_key(page.items[-1].key, is_reverse),
+        )
+        known = self._counts.find(user, span, is_reverse)
+        if known is None:
+            unread = await _count(context, rest)
+        else:
+            gap_count = 0 if known.gap is None else await _count(context, known.gap)
+            unread = known.count + known.sign * gap_count - read
+        self._counts.remember(user, rest, is_reverse, unread)
+        selection.add_unread(unread)
+
+
+async def _read_page(
+    context: Context, span: Span, selection: Selection | None, *, is_stale: bool
+) -> wire.RangeResult:
+    """Return the first page of `span` that `selection` needs, or its count if that is None."""
+    query = wire.Query(consistency=wire.Query.STALE if is_stale else wire.Query.LINEARIZABLE)
+    query.range.key, query.range.range_end, query.range.revision = span
+    if selection is None:
+        query.range.count_only = True
+    else:
+        selection.fill_query(query.range)
+    return (await context.query(query)).range
+
+
+async def _read_past_page(
+    context: Context, span: Span, selection: Selection | None
+) -> wire.RangeResult:
+    """Like ``_read_page``, but from any replica that has reached the revision of `span`."""
+    try:
+        return await _read_page(context, span, selection, is_stale=True)
+    except FutureRevision:
+        return await _read_page(context, span, selection, is_stale=False)
+
+
+async def _count(context: Context, span: Span) -> int:
+    return (await _read_past_page(context, span, None)).count

@@ -1,0 +1,138 @@
+"""Applies the filters, the order and the limit of a ``RangeRequest`` to the keys of its range."""
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.etcd.errors import INVALID_SORT_OPTION, EtcdError
+from kvorum_server.etcd.keyspace import Keyspace
+
+SORT_FIELDS: Final[dict[int, str]] = {
+    etcd.RangeRequest.KEY: "",
+    etcd.RangeRequest.VERSION: "version",
+    etcd.RangeRequest.CREATE: "create_revision",
+    etcd.RangeRequest.MOD: "mod_revision",
+    etcd.RangeRequest.VALUE: "value",
+}
+"""The field by which to sort. A scan already returns the keys in order."""
+
+PAGE_LIMIT_MAX: Final = (1 << 32) - 1
+ITEM_OVERHEAD_BYTES: Final = 64
+"""The approximate memory of an item besides its key and value."""
+
+
+def has_filters(request: etcd.RangeRequest) -> bool:
+    """Return whether `request` selects keys by their create or mod revision."""
+    return bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+
+
+class Selection:
+    """Builds `response` from the pages of a range. Raise EtcdError if `request` is invalid.
+
+    It keeps at most the request's limit of items between pages, also if they must be sorted.
+    """
+
+    def __init__(
+        self, request: etcd.RangeRequest, response: etcd.RangeResponse, keyspace: Keyspace
+    ) -> None:
+        if request.sort_target not in SORT_FIELDS or not 0 <= request.sort_order <= 2:
+            raise EtcdError(INVALID_SORT_OPTION)
+        self._request = request
+        self._response = response
+        self._keyspace = keyspace
+        self._limit = max(request.limit, 0)
+        self._sort_field = SORT_FIELDS[request.sort_target]
+        self._is_descending = request.sort_order == etcd.RangeRequest.DESCEND
+        self._has_filters = has_filters(request)
+        self._candidates: list[etcd.KeyValue] = []
+        """The best items so far, if they must be sorted."""
+        self.is_reverse = self._is_descending and not self._sort_field
+        """Whether the pages must arrive in descending key order."""
+        self.size_bytes = 0
+
+    def fill_query(self, query: wire.Range) -> None:
+        """Set the options of `query`, which reads the next page."""
+        query.count_only = self._request.count_only
+        query.keys_only = self._request.keys_only and self._sort_field != "value"
+        query.reverse = self.is_reverse
+        if self._stops_at_limit:
+            query.limit = min(self._limit - len(self._response.kvs), PAGE_LIMIT_MAX)
+
+    @property
+    def _stops_at_limit(self) -> bool:
+        return self._limit > 0 and not (self._sort_field or self._has_filters)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further keys of the range only need to be counted."""
+        return self._stops_at_limit and len(self._response.kvs) == self._limit
+
+    def add_unread(self, count: int) -> None:
+        """Account for `count` keys that were not read, because the selection is full."""
+        self._response.count += count
+        self._response.more |= count > 0
+
+    def add(self, page: wire.RangeResult) -> None:
+        """Add the next `page` of the range."""
+        response = self._response
+        response.count += page.count
+        items: Sequence[wire.Item] = page.items
+        if self._has_filters:
+            items = [item for item in items if self._matches(item)]
+        if self._sort_field:
+            self._add_candidates(items)
+            return
+        if self._limit and len(response.kvs) + len(items) > self._limit:
+            items, response.more = items[: self._limit - len(response.kvs)], True
+        for item in items:
+            self._keyspace.fill_key_value(response.kvs.add(), item)
+        if len(items) == len(page.items):
+            self.size_bytes += page.ByteSize() + len(items) * ITEM_OVERHEAD_BYTES
+        else:
+            self.size_bytes += sum([item.ByteSize() + ITEM_OVERHEAD_BYTES for item in items])
+
+    def _matches(self, item: wire.Item) -> bool:
+        request = self._request
+        return _is_between(
+            item.mod_revision, request.min_mod_revision, request.max_mod_revision
+        ) and _is_between(
+            item.create_revision, request.min_create_revision, request.max_create_revision
+        )
+
+    def _add_candidates(self, items: Sequence[wire.Item]) -> None:
+        for item in items:
+            candidate = etcd.KeyValue()
+            self._keyspace.fill_key_value(candidate, item)
+            self._candidates.append(candidate)
+            self.size_bytes += candidate.ByteSize() + ITEM_OVERHEAD_BYTES
+        # Sorting after every page would take quadratic time for a large limit.
+        if self._limit and len(self._candidates) >= 2 * self._limit:
+            self._sort_and_cut()
+
+    def _sort_and_cut(self) -> None:
+        self._candidates.sort(key=attrgetter(self._sort_field), reverse=self._is_descending)
+        while 0 < self._limit < len(self._candidates):
+            self.size_bytes -= self._candidates.pop().ByteSize() + ITEM_OVERHEAD_BYTES
+            self._response.more = True
+
+    def finish(self) -> None:
+        """Complete the response after the last page."""
+        if not self._sort_field:
+            return
+        self._sort_and_cut()
+        if self._request.keys_only:
+            for candidate in self._candidates:
+                candidate.value = b""
+        self._response.kvs.extend(self._candidates)
+        self._candidates = []
+
+
+def _is_between(revision: int, minimum: int, maximum: int) -> bool:
+    return revision >= minimum and (not maximum or revision <= maximum)

@@ -1,0 +1,101 @@
+"""Key ranges at a revision, and a cache of their key counts."""
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from kvorum._operations import TO_THE_END
+
+REMEMBERED_COUNTS_MAX = 1024
+
+
+class Span(NamedTuple):
+    """The stored keys in [start, end) at a revision; 0 = the current one. As in ``wire.Range``, an
+    empty ``end`` selects one key, and a zero byte means that the range has no end.
+    """
+
+    start: bytes
+    end: bytes
+    revision: int = 0
+
+    def from_key(self, key: bytes, is_reverse: bool) -> "Span":
+        """Return the part of this span that a scan reads from `key` on."""
+        return self._replace(end=key + b"\x00") if is_reverse else self._replace(start=key)
+
+    def after_key(self, key: bytes, is_reverse: bool) -> "Span":
+        """Return the part of this span that a scan reads after `key`."""
+        return self._replace(end=key) if is_reverse else self._replace(start=key + b"\x00")
+
+
+def _is_before(key: bytes, end: bytes) -> bool:
+    return key != TO_THE_END and (end == TO_THE_END or key < end)
+
+
+def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
+    """Split `base` into consecutive spans. Those that overlap one of `others` get `revision`.
+
+    >>> [tuple(span) for span in overlay(Span(b"a", b"z", 1), [Span(b"c", b"d")], 2)]
+    [(b'a', b'c', 1), (b'c', b'd', 2), (b'd', b'z', 1)]
+    """
+    position, end = base.start, base.end or base.start + b"\x00"
+    spans = []
+    for other in sorted(others):
+        other_end = other.end or other.start + b"\x00"
+        stop = other_end if _is_before(other_end, end) else end
+        if not _is_before(position, stop) or not _is_before(other.start, stop):
+            continue
+        if position < other.start:
+            spans.append(Span(position, other.start, base.revision))
+        spans.append(Span(max(position, other.start), stop, revision))
+        position = stop
+    if _is_before(position, end):
+        spans.append(Span(position, end, base.revision))
+    return spans
+
+
+class KnownCount(NamedTuple):
+    """A way to count a span: ``count``, plus ``sign`` times the number of keys in ``gap``."""
+
+    count: int  # type: ignore[assignment]
+    gap: Span | None = None
+    sign: int = 0
+
+
+class CountCache:
+    """Remembers how many keys remained after recent pages.
+
+    Every page of etcd's API reports the number of keys up to the end of the range, and counting
+    them for each page would take quadratic time. A client that spreads its pages over several nodes
+    skips keys between two requests to this one; only those keys are counted again.
+    """
+
+    def __init__(self) -> None:
+        self._counts: OrderedDict[tuple[object, ...], tuple[Span, int]] = OrderedDict()
+
+    def remember(self, user: object, span: Span, is_reverse: bool, count: int) -> None:
+        """Record that `span` has `count` keys, while `user` reads it in the given direction."""
+        key = _cache_key(user, span, is_reverse)
+        self._counts[key] = span, count
+        self._counts.move_to_end(key)
+        if len(self._counts) > REMEMBERED_COUNTS_MAX:
+            self._counts.popitem(last=False)
+
+    def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
+        """Return how to count `span` from the count of a span with the same far bound, if any."""
+        found = self._counts.get(_cache_key(user, span, is_reverse))
+        if found is None:
+            return None
+        known, count = found
+        if known == span:
+            return KnownCount(count)
+        if is_reverse:
+            is_larger = _is_before(known.end, span.end)
+            low, high = (known.end, span.end) if is_larger else (span.end, known.end)
+        else:
+            is_larger = span.start < known.start
+            low, high = sorted((span.start, known.start))
+        return KnownCount(count, Span(low, high, span.revision), 1 if is_larger else -1)
+
+
+def _cache_key(user: object, span: Span, is_reverse: bool) -> tuple[object, ...]:
+    return user, span.revision, is_reverse, span.start if is_reverse else span.end

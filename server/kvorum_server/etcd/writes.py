@@ -1,0 +1,213 @@
+"""Validates etcd's puts, deletes and txns, and converts them and their results."""
+
+from typing import Final, NamedTuple
+
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.etcd.errors import (
+    KEY_NOT_FOUND,
+    LEASE_PROVIDED,
+    TOO_MANY_OPERATIONS,
+    VALUE_PROVIDED,
+    EtcdError,
+    kvorum_failure,
+)
+from kvorum_server.etcd.keyspace import Keyspace
+from kvorum_server.etcd.selection import Selection
+from kvorum_server.etcd.spans import Span, overlay
+from kvorum_server.transport.status import Status
+
+TXN_OPERATIONS_MAX: Final = 128
+"""etcd's default limit for each list of a txn. A nested txn gets what its parent leaves."""
+
+RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {
+    etcd.Compare.EQUAL: wire.Compare.EQUAL,
+    etcd.Compare.GREATER: wire.Compare.GREATER,
+    etcd.Compare.LESS: wire.Compare.LESS,
+    etcd.Compare.NOT_EQUAL: wire.Compare.NOT_EQUAL,
+}
+TARGET_FIELDS: Final[dict[int, str]] = {
+    etcd.Compare.VERSION: "version",
+    etcd.Compare.CREATE: "create_revision",
+    etcd.Compare.MOD: "mod_revision",
+    etcd.Compare.VALUE: "value",
+    etcd.Compare.LEASE: "lease",
+}
+
+# --- Requests ---
+
+
+def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> None:
+    """Copy `request` into the command `put`. Raise EtcdError if it is invalid."""
+    put.key, put.value = keyspace.stored_key(request.key), request.value
+    if request.lease or request.prev_kv or request.ignore_value or request.ignore_lease:
+        if request.ignore_value and request.value:
+            raise EtcdError(VALUE_PROVIDED)
+        if request.ignore_lease and request.lease:
+            raise EtcdError(LEASE_PROVIDED)
+        put.lease, put.previous = request.lease, request.prev_kv
+        put.ignore_value, put.ignore_lease = request.ignore_value, request.ignore_lease
+
+
+def fill_txn(
+    txn: wire.Txn, request: etcd.TxnRequest, keyspace: Keyspace, budget: int = TXN_OPERATIONS_MAX
+) -> None:
+    """Copy `request` into the command `txn`. Raise EtcdError if it is invalid."""
+    budget -= max(len(request.compare), len(request.success), len(request.failure))
+    if budget < 0:
+        raise EtcdError(TOO_MANY_OPERATIONS)
+    txn.SetInParent()
+    for compare in request.compare:
+        _fill_compare(txn.compares.add(), compare, keyspace)
+    for operation in request.success:
+        _fill_operation(txn.success.add(), operation, keyspace, budget)
+    for operation in request.failure:
+        _fill_operation(txn.failure.add(), operation, keyspace, budget)
+
+
+def _fill_compare(compare: wire.Compare, request: etcd.Compare, keyspace: Keyspace) -> None:
+    compare.key, compare.range_end = keyspace.stored_range(request.key, request.range_end)
+    if request.result not in RELATIONS or request.target not in TARGET_FIELDS:
+        reason = f"a compare has an unknown result ({request.result}) or target ({request.target})"
+        raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
+    compare.relation = RELATIONS[request.result]
+    field = TARGET_FIELDS[request.target]
+    setattr(compare, field, getattr(request, field))  # as in etcd, an absent operand is zero
+
+
+def _fill_operation(
+    operation: wire.Operation, request: etcd.RequestOp, keyspace: Keyspace, budget: int
+) -> None:
+    kind = request.WhichOneof("request")
+    if kind == "request_put":
+        fill_put(operation.put, request.request_put, keyspace)
+    elif kind == "request_range":
+        _fill_range(operation.range, request.request_range, keyspace)
+    elif kind == "request_delete_range":
+        delete = request.request_delete_range
+        key, end = keyspace.stored_range(delete.key, delete.range_end)
+        target = operation.delete_range
+        target.key, target.range_end, target.previous, target.atomic = (
+            key,
+            end,
+            delete.prev_kv,
+            True,
+        )
+    elif kind == "request_txn":
+        fill_txn(operation.txn, request.request_txn, keyspace, budget)
+    else:
+        raise EtcdError(KEY_NOT_FOUND)  # etcd's error for an empty operation
+
+
+def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspace) -> None:
+    key, end = keyspace.stored_range(request.key, request.range_end)
+    selection = Selection(request, etcd.RangeResponse(), keyspace)
+    if request.revision > 0:
+        # A txn cannot read a past range. It only validates the revision; the read follows later.
+        query.key, query.revision, query.count_only = key, request.revision, True
+        return
+    # A single key that does not fit into the result would reject the txn. A range is truncated.
+    query.key, query.range_end = key, end or key + b"\x00"
+    selection.fill_query(query)
+
+
+def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:
+    """Return the operations in both branches of `request`, with nested txns flattened."""
+    found: list[etcd.RequestOp] = []
+    for operation in (*request.success, *request.failure):
+        is_txn = operation.HasField("request_txn")
+        found += operations_of(operation.request_txn) if is_txn else [operation]
+    return found
+
+
+# --- Results ---
+
+
+def fill_put_response(
+    response: etcd.PutResponse, result: wire.PutResult, keyspace: Keyspace
+) -> None:
+    """Copy `result` into `response`, except for the header."""
+    if result.HasField("previous"):
+        keyspace.fill_key_value(response.prev_kv, result.previous)
+
+
+def add_deleted(
+    response: etcd.DeleteRangeResponse, result: wire.DeleteRangeResult, keyspace: Keyspace
+) -> None:
+    """Add the keys that one command has deleted to `response`."""
+    response.deleted += result.deleted
+    for item in result.previous:
+        keyspace.fill_key_value(response.prev_kvs.add(), item)
+
+
+class MissingRead(NamedTuple):
+    """A range read that a txn's result does not contain. ``spans`` locate it in the history."""
+
+    selection: Selection
+    spans: list[Span]
+
+
+class TxnConversion:
+    """Converts the `result` of a txn to ``response``. ``missing`` lists the reads that the caller
+    must still add to it: those of past revisions, and those that exceeded the size of one page.
+    """
+
+    def __init__(
+        self, request: etcd.TxnRequest, result: wire.TxnResult, keyspace: Keyspace
+    ) -> None:
+        self._keyspace = keyspace
+        self._written: list[Span] = []
+        """The keys that the operations so far have changed."""
+        self._reads: list[tuple[Selection, Span, list[Span]]] = []
+        self.response = etcd.TxnResponse()
+        self._convert(request, result, self.response)
+        keyspace.fill_header(self.response.header, result.revision)
+        # A read saw the txn's earlier writes, and otherwise the revision before the txn.
+        before = result.revision - 1 if self._written else result.revision
+        self.missing = [
+            MissingRead(
+                selection,
+                overlay(span._replace(revision=span.revision or before), written, result.revision),
+            )
+            for selection, span, written in self._reads
+        ]
+
+    def _convert(
+        self, request: etcd.TxnRequest, result: wire.TxnResult, response: etcd.TxnResponse
+    ) -> None:
+        keyspace = self._keyspace
+        response.succeeded = result.succeeded
+        response.header.SetInParent()
+        branch = request.success if result.succeeded else request.failure
+        for index, operation in enumerate(branch):
+            one, target = result.results[index], response.responses.add()
+            kind = operation.WhichOneof("request")
+            if kind == "request_put":
+                target.response_put.header.revision = one.put.revision
+                fill_put_response(target.response_put, one.put, keyspace)
+                self._written.append(Span(keyspace.prefix + operation.request_put.key, b""))
+            elif kind == "request_range":
+                self._convert_range(operation.request_range, one.range, target.response_range)
+            elif kind == "request_delete_range":
+                target.response_delete_range.header.revision = one.delete_range.revision
+                add_deleted(target.response_delete_range, one.delete_range, keyspace)
+                if one.delete_range.deleted:
+                    delete = operation.request_delete_range
+                    start, end = keyspace.stored_range(delete.key, delete.range_end)
+                    self._written.append(Span(start, end))
+            else:
+                self._convert(operation.request_txn, one.txn, target.response_txn)
+
+    def _convert_range(
+        self, request: etcd.RangeRequest, result: wire.RangeResult, response: etcd.RangeResponse
+    ) -> None:
+        response.header.revision = result.revision
+        selection = Selection(request, response, self._keyspace)
+        start, end = self._keyspace.stored_range(request.key, request.range_end)
+        if request.revision > 0:
+            self._reads.append((selection, Span(start, end, request.revision), []))
+        elif result.next_key:
+            self._reads.append((selection, Span(start, end), self._written[:]))
+        else:
+            selection.add(result)
+            selection.finish()

@@ -1,0 +1,97 @@
+"""Ends long-running calls when their credentials become invalid or the node stops."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
+
+from kvorum import ClientClosed
+from kvorum_proto.command_pb2 import UNAVAILABLE, Error
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.remote_caller import RemoteCaller
+
+CREDENTIALS_CHECK_SECONDS = 1.0
+
+Interrupt: TypeAlias = Callable[[Error | None], None]
+"""Ends a call with an authorization error, or with None because the node is stopping."""
+
+
+class OpenStreams:
+    """The streaming and blocking calls that a node is serving."""
+
+    def __init__(self, guard: CallGuard) -> None:
+        self._guard = guard
+        self._calls: dict[tuple[str, RemoteCaller, bool], dict[Interrupt, bool]] = {}
+        """Whether each call is endless, by method, caller and whether it started without auth."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_stopping = False
+
+    def __len__(self) -> int:
+        return sum(map(len, self._calls.values()))
+
+    @contextlib.contextmanager
+    def hold(
+        self,
+        method: str,
+        caller: RemoteCaller,
+        identity: Identity | None,
+        interrupt: Interrupt,
+        *,
+        is_endless: bool,
+    ) -> Iterator[None]:
+        """Call `interrupt` if `caller` loses access to `method` during the ``with`` block.
+
+        A call that `is_endless` is also interrupted when the node stops; raise ClientClosed if the
+        node is already stopping.
+        """
+        if self._is_stopping and is_endless:
+            raise ClientClosed()
+        key = (method, caller, identity is None)
+        self._calls.setdefault(key, {})[interrupt] = is_endless
+        self._schedule_check()
+        try:
+            yield
+        finally:
+            del self._calls[key][interrupt]
+            if not self._calls[key]:
+                del self._calls[key]
+
+    def begin_shutdown(self) -> None:
+        """End the calls that would never finish, so that their clients resume on another node."""
+        self._is_stopping = True
+        for calls in list(self._calls.values()):
+            for interrupt, is_endless in list(calls.items()):
+                if is_endless:
+                    interrupt(None)
+
+    def close(self) -> None:
+        """End the calls that would never finish, and stop checking credentials."""
+        self.begin_shutdown()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def check_credentials(self) -> None:
+        """End the calls whose credentials are no longer valid."""
+        for (method, caller, is_anonymous), calls in list(self._calls.items()):
+            error = self._guard.authorize(method, caller)
+            if error is None and is_anonymous and self._guard.identity(caller) is not None:
+                error = Error(
+                    code=UNAVAILABLE,
+                    message="auth was enabled after this call started; start the call again with "
+                    "credentials",
+                )
+            if error is not None:
+                for interrupt in list(calls):
+                    interrupt(error)
+
+    def _schedule_check(self) -> None:
+        if self._timer is None and self._calls:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_periodically)
+
+    def _check_periodically(self) -> None:
+        """Detect expired tokens, which involve no change of the accounts."""
+        self._timer = None
+        self.check_credentials()
+        self._schedule_check()
