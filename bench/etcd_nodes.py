@@ -12,7 +12,8 @@ from pathlib import Path
 from bench.etcd_gateway import status_of
 from bench.server_process import ServerProcess
 from bench.systems import EVERYTHING, missing_modules
-from tests.kit.cluster import eventually, free_ports
+from tests.kit.cluster import eventually
+from tests.kit.etcd_server import member_commands
 
 
 class EtcdSystem:
@@ -23,18 +24,11 @@ class EtcdSystem:
 
     def __init__(self, directory: Path, python: str = sys.executable) -> None:
         self.python = python
-        ports = free_ports(6)
-        clients = [f"127.0.0.1:{port}" for port in ports[:3]]
-        peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
-        initial = ",".join(f"e{number}={peer}" for number, peer in enumerate(peers))
-        self._members: dict[str, ServerProcess] = {}
-        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-            name, address = f"e{number}", f"http://{client}"
-            command = ["etcd", "--name", name, "--data-dir", str(directory / name)]
-            command += ["--listen-client-urls", address, "--advertise-client-urls", address]
-            command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            command += ["--initial-cluster", initial, "--initial-cluster-state", "new"]
-            self._members[client] = ServerProcess(name, command, directory / f"{name}.log")
+        commands = member_commands(directory, 3)
+        self._members = {
+            address: ServerProcess(f"e{number}", command, directory / f"e{number}.log")
+            for number, (address, command) in enumerate(commands.items())
+        }
 
     @staticmethod
     def missing(python: str = "") -> str:
