@@ -29,6 +29,7 @@ SMALL_BYTES = 64 << 10
 SLOW_PATHS = (
     "tests/chaos/",
     "tests/deploy/",
+    "tests/etcd/",
     "tests/simulator/mutants/",
     "tests/simulator/scenarios/",
     "tests/simulator/test_campaign.py",

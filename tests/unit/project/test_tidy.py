@@ -44,10 +44,11 @@ MAY_SKIP = {
     "tests/integration/load_generators.py",
     "tests/integration/node_js.py",
     "tests/integration/released.py",
+    "tests/kit/programs.py",
 }
 """The files that may skip a test. Each has one reason: network namespaces are not permitted;
 Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd,
-h2load or Go is missing; or the clone lacks the commit of the previous release.
+h2load, Go or a client of etcd is missing; or the clone lacks the commit of the previous release.
 """
 
 HOMES: dict[str, tuple[str, ...]] = {

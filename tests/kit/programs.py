@@ -1,0 +1,36 @@
+"""Third-party programs for tests. A test is skipped if a program that it requires is missing."""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+INSTALLED_BY_CI = Path(__file__).resolve().parents[2] / "build" / "programs" / "bin"
+"""The directory into which ``.ci/run`` installs programs from conda-forge."""
+
+CONDA = "micromamba install -c conda-forge"
+INSTALL_COMMANDS = {
+    "coredns": f"{CONDA} coredns",
+    "etcd": "apt-get install etcd-server",
+    "etcdctl": "apt-get install etcd-client",
+    "grpcurl": f"{CONDA} grpcurl",
+    "kube-apiserver": f"{CONDA} kubernetes-server",
+    "kubectl": f"{CONDA} kubernetes-client",
+    "traefik": f"{CONDA} traefik",
+    "vault": f"{CONDA} vault",
+}
+
+
+def require(program: str) -> str:
+    """Return the path of `program`, or skip the calling test if it is not installed.
+
+    The search order is ``build/programs/bin``, the virtual environment and ``PATH``.
+    """
+    directories = [str(INSTALLED_BY_CI), str(Path(sys.executable).parent), *os.get_exec_path()]
+    path = shutil.which(program, path=os.pathsep.join(directories))
+    if path is None:
+        remedy = INSTALL_COMMANDS.get(program, "see .ci/run")
+        pytest.skip(f"{program} is not installed: {remedy}")
+    return path
