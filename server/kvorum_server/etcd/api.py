@@ -9,8 +9,10 @@ from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
 
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import Error
 from kvorum_server.clients.logins import Logins
+from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.direct_calls import Binding, RangeCall, WriteCall
 from kvorum_server.etcd.errors import (
@@ -23,6 +25,7 @@ from kvorum_server.etcd.errors import (
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
+from kvorum_server.etcd.maintenance import MaintenanceService
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.gateway import Gateway, LocalNode
 from kvorum_server.gateway.origin import on_behalf_of
@@ -64,7 +67,14 @@ class EtcdApi:
     """
 
     def __init__(
-        self, node: LocalNode, gateway: Gateway, *, guard: CallGuard, logins: Logins, tasks: Tasks
+        self,
+        node: LocalNode,
+        gateway: Gateway,
+        *,
+        guard: CallGuard,
+        logins: Logins,
+        tasks: Tasks,
+        status: Callable[[], StatusResponse],
     ) -> None:
         self._node = node
         self._gateway = gateway
@@ -74,6 +84,8 @@ class EtcdApi:
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
             "Lease": lease.methods,
+            "Cluster": ClusterService(node, guard).methods,
+            "Maintenance": MaintenanceService(node, status).methods,
         }
         self.methods = {
             f"{PACKAGES.get(service, DEFAULT_PACKAGE)}.{service}/{name}": method

@@ -72,11 +72,14 @@ class Context:
         self.keyspace.fill_header(header, revision)
         return header
 
-    async def query(self, query: wire.Query) -> wire.Result:
-        """Send `query` to the keyspace's partition and return the result, or raise KvorumError."""
+    async def query(self, query: wire.Query, *, group: int | None = None) -> wire.Result:
+        """Send `query` and return the result, or raise KvorumError. `group` defaults to the
+        partition that stores etcd's keys.
+        """
         caller, is_stale = self.client.caller, query.consistency == wire.Query.STALE
         await caller.table("the call", self.timeout())
-        route = caller.dispatcher.route(self.keyspace.group, any_replica=is_stale)
+        group = self.keyspace.group if group is None else group
+        route = caller.dispatcher.route(group, any_replica=is_stale)
         decoder = whole_result(query.WhichOneof("query"))
         return await self._finish(caller.start_query(route, query, decoder, self.timeout()))
 
@@ -97,7 +100,8 @@ class Context:
 
     async def _finish(self, pending: Pending[wire.Result]) -> wire.Result:
         result = await self.client.caller.finish(pending)
-        self.keyspace.observe(pending[0].route)
+        if pending[0].route.group == self.keyspace.group:
+            self.keyspace.observe(pending[0].route)
         return result
 
 
@@ -151,5 +155,15 @@ def unary(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> Etc
         finally:
             requester.limits.end_call(requester.connection)
         context.exchange.post(response.SerializeToString())
+
+    return EtcdMethod(serve)
+
+
+def unimplemented(reason: str) -> EtcdMethod:
+    """Return a method that always fails with the status UNIMPLEMENTED and the message `reason`."""
+
+    async def serve(context: Context) -> None:
+        await context.exchange.read()
+        raise EtcdError(kvorum_failure(Status.UNIMPLEMENTED, reason))
 
     return EtcdMethod(serve)

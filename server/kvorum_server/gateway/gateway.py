@@ -22,6 +22,7 @@ from kvorum_server.clients.client_streams import ClientStreams
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.config import Config
+from kvorum_server.events import Event
 from kvorum_server.gateway.direct_calls import GetCall, Requester, WriteCall
 from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.local_requests import LocalRequests
@@ -57,6 +58,10 @@ class LocalNode(Protocol):
     clients: ClientStreams
     sessions: RequestStreams
     watches: WatchStreams
+
+    def post(self, event: Event, /) -> None:
+        """Queue `event` for the node's next turn."""
+        ...
 
 
 class DialNode(Protocol):

@@ -211,7 +211,14 @@ class Node:
         guard, logins = CallGuard(manager.access, write_audit), Logins(manager.access, write_audit)
         tasks = Tasks(lambda error: self._log.error("call failed", reason=repr(error)))
         self.gateway = Gateway(core, guard=guard, dial=self._dialler.open, tasks=tasks)
-        self.etcd = EtcdApi(core, self.gateway, guard=guard, logins=logins, tasks=tasks)
+        self.etcd = EtcdApi(
+            core,
+            self.gateway,
+            guard=guard,
+            logins=logins,
+            tasks=tasks,
+            status=lambda: node_status(self),
+        )
         http = self._make_http(guard, logins)
         self._server = server = Server(
             self.config,

@@ -1,0 +1,132 @@
+"""The ``Maintenance`` service. "The leader" is the leader of the partition with etcd's keys."""
+
+import asyncio
+import math
+from collections.abc import Callable
+
+from kvorum_proto import cluster_pb2
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
+from kvorum_server.etcd.errors import NO_LEADER, TIMED_OUT, EtcdError, etcd_failure, kvorum_failure
+from kvorum_server.etcd.keyspace import ETCD_VERSION
+from kvorum_server.events import TransferRequested
+from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.transport.status import Status
+from kvorum_server.types import GroupId
+
+NOT_LEADER = etcd_failure(Status.FAILED_PRECONDITION, "not leader")
+BAD_TRANSFEREE = etcd_failure(Status.FAILED_PRECONDITION, "bad leader transferee")
+AUTOMATIC_ALARMS = kvorum_failure(
+    Status.UNIMPLEMENTED,
+    "alarms cannot be raised or cleared manually: each ends with its cause, which "
+    "'kvorum doctor' shows",
+)
+NO_HASHES = "etcd's hashes are not available; run 'kvorum verify' to compare the replicas"
+
+POLL_SECONDS = 0.02
+"""How often MoveLeader checks whether the target has become the leader."""
+STATUS_SECONDS = 1.0
+"""How long a node without a replica of the partition waits for the status of another node."""
+
+
+class MaintenanceService:
+    """Reports the node's status and alarms, and transfers leadership."""
+
+    def __init__(self, node: LocalNode, status: Callable[[], cluster_pb2.StatusResponse]) -> None:
+        self._node = node
+        self._node_status = status
+        self.methods: dict[str, EtcdMethod] = {
+            "Status": unary(etcd.StatusRequest, self._status),
+            "Alarm": unary(etcd.AlarmRequest, self._alarm),
+            "Defragment": unary(etcd.DefragmentRequest, _defragment),
+            "MoveLeader": unary(etcd.MoveLeaderRequest, self._move_leader),
+            "Hash": unimplemented(NO_HASHES),
+            "HashKV": unimplemented(NO_HASHES),
+            "Snapshot": unimplemented(
+                "snapshots in etcd's file format are not available; run 'kvorum backup save FILE'"
+            ),
+            "Downgrade": unimplemented(
+                "etcd's versions do not apply to this cluster; 'kvorum cluster level' shows its "
+                "feature level, which determines the releases that can run in it"
+            ),
+        }
+
+    async def _status(self, context: Context, request: etcd.StatusRequest) -> etcd.StatusResponse:
+        status, header = self._node_status(), context.header()
+        response = etcd.StatusResponse(
+            header=header,
+            version=ETCD_VERSION,
+            dbSize=status.state_bytes,
+            dbSizeInUse=status.state_bytes,
+            raftTerm=header.raft_term,
+            errors=status.alarms,
+            isLearner=any(one.learner for one in status.members if one.identity == status.identity),
+        )
+        replica = next((one for one in status.groups if one.group == context.keyspace.group), None)
+        if replica is None:
+            response.leader = await _remote_leader(context)
+        else:
+            response.raftIndex, response.raftAppliedIndex = replica.commit, replica.applied
+            if replica.leader:
+                response.leader = self._node.manager.directory.leader_of(replica.group) or 0
+        if not response.leader:
+            response.errors.append(NO_LEADER.message)
+        return response
+
+    async def _alarm(self, context: Context, request: etcd.AlarmRequest) -> etcd.AlarmResponse:
+        alarms = [
+            etcd.AlarmMember(memberID=self._node.manager.identity, alarm=alarm)
+            for alarm in self._active_alarms(context.keyspace.group)
+            if request.alarm in (etcd.NONE, alarm)
+        ]
+        # Clearing an alarm that is not active succeeds, as it does in etcd.
+        if request.action == request.GET or (request.action == request.DEACTIVATE and not alarms):
+            return etcd.AlarmResponse(header=context.header(), alarms=alarms)
+        raise EtcdError(AUTOMATIC_ALARMS)
+
+    def _active_alarms(self, group: GroupId) -> list[etcd.AlarmType]:
+        manager, alarms = self._node.manager, []
+        replica = manager.replicas.get(group)
+        if manager.disk_full or (replica is not None and replica.quorum_is_full()):
+            alarms.append(etcd.NOSPACE)
+        if replica is not None and replica.is_leader:
+            comparison = replica.state_check.last_result
+            if comparison is not None and comparison.differs:
+                alarms.append(etcd.CORRUPT)
+        return alarms
+
+    async def _move_leader(
+        self, context: Context, request: etcd.MoveLeaderRequest
+    ) -> etcd.MoveLeaderResponse:
+        """Transfer the leadership from this node, and wait until the target has taken over."""
+        manager, group = self._node.manager, context.keyspace.group
+        replica = manager.replicas.get(group)
+        if replica is None or not replica.is_leader:
+            raise EtcdError(NOT_LEADER)
+        configuration = replica.consensus.status().configuration
+        if request.targetID not in map(configuration.identity_of, configuration.voters):
+            raise EtcdError(BAD_TRANSFEREE)
+        if request.targetID != manager.identity:
+            self._node.post(TransferRequested(group, request.targetID))
+        for _ in range(math.ceil(context.timeout() / POLL_SECONDS)):
+            if manager.directory.leader_of(group) == request.targetID:
+                return etcd.MoveLeaderResponse(header=context.header())
+            await asyncio.sleep(POLL_SECONDS)
+        raise EtcdError(TIMED_OUT)
+
+
+async def _defragment(context: Context, request: etcd.DefragmentRequest) -> etcd.DefragmentResponse:
+    """Do nothing, because the storage engine frees space in the background."""
+    return etcd.DefragmentResponse(header=context.header())
+
+
+async def _remote_leader(context: Context) -> int:
+    """Query all nodes, and return the id of the one that leads etcd's partition, or 0."""
+    status = await context.client.cluster_status(timeout=min(context.timeout(), STATUS_SECONDS))
+    claims = [
+        (replica.term, node.identity)
+        for node in status.nodes
+        for replica in node.groups
+        if replica.group == context.keyspace.group and replica.role == "leader"
+    ]
+    return max(claims, default=(0, 0))[1]
