@@ -176,7 +176,9 @@ class ConsensusCore:
         return self.ticks + self.timeout - self.elapsed
 
     def advance_to(self, ticks: int) -> None:
-        """Advance the tick count to `ticks`. No timer may be due in the ticks in between."""
+        """Set this replica's count of elapsed timer ticks to `ticks`, without running any timers.
+        The caller must ensure that no timeout expires in the skipped ticks.
+        """
         self.elapsed += ticks - self.ticks
         self.ticks = ticks
 
@@ -325,7 +327,8 @@ class ConsensusCore:
         return self.log.start()
 
     def install(self, meta: SnapshotMeta) -> bool:
-        """Replace the log up to ``meta.index`` with a snapshot (section 7).
+        """Replace the log entries up to ``meta.index`` with the snapshot that `meta` describes
+        (Raft paper, section 7).
 
         Later entries are kept only if the log contains the snapshot's last entry. The caller must
         write the SnapshotInstalled record in the same write as the next Ready, whose
@@ -406,7 +409,9 @@ class ConsensusCore:
         )
 
     def take_messages(self) -> list[tuple[ReplicaId, ConsensusMessage]]:
-        """Return and clear the queued messages. Faster than ``ready()`` without other output."""
+        """Return the outgoing messages as (recipient, message) pairs, and clear their queue. This
+        is a faster alternative to ``ready()`` when messages are the only pending output.
+        """
         messages, self.output.messages = self.output.messages, []
         return messages
 
@@ -529,7 +534,9 @@ class ConsensusCore:
         )
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration for a snapshot at `index`, which must not be compacted."""
+        """Return the group's membership as of the log index `index`, to store in a snapshot. The
+        entry at `index` must not be compacted.
+        """
         return self.log.configuration_at(index)
 
     def check_invariants(self) -> None:
@@ -643,7 +650,8 @@ class ConsensusCore:
         self.record_role_change(reason)
 
     def _enter_term(self, term: int) -> None:
-        """Switch to `term` and drop the unsent votes and acknowledgements of the old term.
+        """Set the current term to `term` and clear this replica's vote. Drop the vote responses and
+        append acknowledgements of the old term that have not been sent yet.
 
         The entries that they refer to may be replaced before they become durable.
         """
@@ -671,7 +679,9 @@ class ConsensusCore:
             self.become_follower(self.term, leader, "leader found")
 
     def is_voter(self) -> bool:
-        """Return whether this replica votes in either half of the active configuration."""
+        """Return whether this replica is a voter. During a membership change (joint consensus),
+        both the old and the new voters count.
+        """
         return self.replica in self.log.configuration.all_voters()
 
     def _was_voter(self) -> bool:
@@ -692,10 +702,15 @@ class ConsensusCore:
         )
 
     def record_role_change(self, reason: str) -> None:
-        """Record a role change for the operator log."""
+        """Record this replica's new Raft role and the `reason` for it, for the server's log
+        output.
+        """
         self.output.transitions.append(RoleChange(self.role, self.term, self.leader, reason))
 
 
 def _is_granted_pre_vote(message: ConsensusMessage) -> bool:
-    """Return whether `message` is a granted pre-vote, whose term has not started yet."""
+    """Return whether `message` is a response that grants a pre-vote.
+
+    Such a response carries a term that has not started yet.
+    """
     return isinstance(message, PreVoteResponse) and message.granted

@@ -33,7 +33,9 @@ class Elections(Protocol):
     """The protocol-specific parts of an election. Implementations are stateless."""
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return the term in which `replica` campaigns if its current term is `term`."""
+        """Return the term that `replica` must use for its next election. `term` is its current
+        term.
+        """
         ...
 
     def commit_to_send(self, commit: int) -> int:
@@ -97,7 +99,9 @@ class Voter:
         core.send_after_sync(source, self.elections.vote(core.log, core.term))
 
     def disregards(self, request: VoteRequest) -> bool:
-        """Return whether to ignore a vote request because the current leader is still active."""
+        """Return whether to ignore the vote request `request`, because this replica's current
+        leader is still active.
+        """
         return (
             request.term > self.core.term
             and not request.transfer
@@ -132,8 +136,9 @@ class Voter:
         return self.elections.may_lead(log, request)
 
     def _yields_to(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should abandon its own pre-vote for the competing candidate
-        `source`. The more up-to-date log wins, and the higher replica id breaks a tie.
+        """Return whether this replica should abandon its pre-vote because `source` is a better
+        candidate. The better candidate has the more up-to-date log or, in a tie, the higher replica
+        id.
 
         This avoids split votes, because all followers of a crashed leader lose their connections
         and campaign at almost the same time.
@@ -146,8 +151,9 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether this replica should restart its pre-vote after receiving `request` from a
-        competing candidate. That candidate has now lost the leader too, so it may grant its vote.
+        """Return whether this replica should retry its pre-vote, because a replica that rejected it
+        may now grant it. `request` is that replica's own pre-vote request, which shows that it has
+        also lost its connection to the leader.
 
         The sender lost the leader later than this replica did, and cannot win itself. It rejected
         the first pre-vote because it still had a live leader, so without a restart both would wait
@@ -163,11 +169,12 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should campaign although its state machine's data is lost.
-        Becoming the leader would let it send the candidate `source` the log entries that it lacks.
+        """Return whether this replica should campaign only to pass its log entries on to the
+        candidate `source`, which lacks them. This applies to a replica that has lost its state
+        machine data and would otherwise wait.
 
-        That is the case if `source` is a voter that cannot win because its log is behind, and this
-        log still has the entries that it lacks.
+        It should if `source` is a voter that cannot win because its log is behind, and this
+        replica's log still has the missing entries. As the leader, it could send them.
         """
         core = self.core
         return (

@@ -46,9 +46,8 @@ class Follower:
         self._responded_at: int | None = None
 
     def fresh_at(self, applied: int) -> int:
-        """Return the latest time (ms) at which the state machine was known to be up to date, or 0
-        if there is none. `applied` is its last applied log index. Up to date means that it had
-        every write committed by that time.
+        """Return the latest time (ms) at which this follower is known to have had all committed
+        writes, or 0 if no such time is known. `applied` is the follower's last applied log index.
         """
         if self._confirmed is not None and self._confirmed[0] <= applied:
             self._fresh_at = max(self._fresh_at, self._confirmed[1])
@@ -67,7 +66,9 @@ class Follower:
         return True
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a message of the current term."""
+        """Handle a consensus message, such as an append request or a heartbeat, from the replica
+        `source`. The message must belong to the current term.
+        """
         core = self.core
         match message:
             case AppendRequest():
@@ -126,7 +127,10 @@ class Follower:
         core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:
-        """Multi-Paxos: send the elected candidate the entries that its log lacks."""
+        """Send the newly elected candidate `source` the log entries that it has requested.
+
+        Only Multi-Paxos needs this, because it can elect a candidate whose log is incomplete.
+        """
         core = self.core
         log = core.log
         index, term = log.agreement(request.last_index, request.last_term)

@@ -41,7 +41,7 @@ class ReplicaHealth:
         )
 
     def full_replicas(self) -> frozenset[ReplicaId]:
-        """Return the replicas that reported a full disk."""
+        """Return the ids of the replicas whose disk is full, including the leader if its own is."""
         full = {replica for replica, progress in self._followers.items() if progress.disk_full}
         return frozenset(full | {self._core.replica} if self._core.disk_full else full)
 
@@ -61,7 +61,8 @@ class ReplicaHealth:
         return reported if self._core.rebuilding else {self._core.replica, *reported}
 
     def quorum_has_space(self) -> bool:
-        """Return whether the active replicas with free disk space can commit on their own.
+        """Return whether the recently active replicas that have free disk space form a write
+        quorum.
 
         If no disk is full, return True regardless of which replicas are active.
         """

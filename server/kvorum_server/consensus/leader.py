@@ -71,7 +71,9 @@ class Leader:
     # --- Input ---
 
     def tick(self) -> bool:
-        """Announce the commit index, send heartbeats when due, or step down."""
+        """Run the leader's work for one timer tick: send heartbeats or the commit index if due, and
+        step down if it can no longer lead. Return whether the tick caused any work.
+        """
         core = self.core
         if self.transferee is not None and core.ticks >= self._transfer_ends_at:
             self.transferee = None
@@ -100,7 +102,7 @@ class Leader:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether the next tick may have work other than periodic heartbeats.
+        """Whether this leader may have work at the next timer tick, apart from periodic heartbeats.
 
         That work is a leadership transfer, a read round, or sending the commit index to a follower.
         """
@@ -130,7 +132,10 @@ class Leader:
         )
 
     def _send_heartbeats(self) -> None:
-        """Send heartbeats, or step down so that clients can find a working leader.
+        """Send a heartbeat to every follower. Step down instead if no quorum has responded
+        recently, or if this leader's own log writes have stalled.
+
+        Stepping down lets clients find a working leader.
 
         Reads do not depend on this check; each is confirmed by a read-index round.
         """
@@ -153,10 +158,10 @@ class Leader:
         return all(progress.matched == last for progress in self.followers.values())
 
     def _finds_successor(self) -> bool:
-        """Try to transfer leadership to the most up-to-date voter whose state machine is intact.
-        Return True if a transfer started or there is still time to find such a voter.
+        """Try to transfer leadership away, because this leader has lost its state machine data.
+        Return True if a transfer started or there is still time to try again, otherwise False.
 
-        Called while this leader has no state. Return False if no successor was found in time.
+        The target is the most up-to-date voter whose state machine is intact.
         """
         core = self.core
         timeout = core.config.election_ticks_max
@@ -169,7 +174,9 @@ class Leader:
         return waited < timeout
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a message of the current term. Messages from non-members are ignored."""
+        """Handle a follower's response to an append request or a heartbeat of the current term.
+        Ignore the message if the sender `source` is not a member of the group.
+        """
         is_from_leader = isinstance(message, (AppendRequest, HeartbeatRequest, Committed))
         assert not is_from_leader, "two leaders in one term"
         progress = self.followers.get(source)
@@ -200,7 +207,11 @@ class Leader:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a configuration once the previous one and an entry of this term are committed."""
+        """Append a log entry that changes the group's membership to `configuration`, and return it.
+
+        Return a ProposeRejection until the previous membership change and an entry of this term are
+        committed. Also return one during a leadership transfer or a rebuild of the state machine.
+        """
         core = self.core
         if self.transferee is not None or core.rebuilding:
             return ProposeRejection.TRANSFERRING
@@ -235,8 +246,8 @@ class Leader:
             self.snapshot_failed(replica)
 
     def all_applied(self) -> None:
-        """Send TimeoutNow to the target of a pending leader transfer, if it has the whole log.
-        Called when this leader has applied all its entries.
+        """Continue a pending leadership transfer, now that this leader has applied all its entries.
+        If the target replica has the whole log, send it TimeoutNow so that it starts an election.
         """
         if self.transferee is not None:
             self._hand_over(self.followers[self.transferee])
@@ -265,7 +276,8 @@ class Leader:
         return self._replication_due and any(map(self._can_send, self.followers.values()))
 
     def flush(self) -> None:
-        """Send the new entries, and start one read-index round for all queued reads.
+        """Send new log entries to the followers. If linearizable reads are queued, also send one
+        round of heartbeats to confirm leadership for all of them (Raft's ReadIndex).
 
         Called once per batch of events. Entries are sent before the leader's own fsync completes.
         """
@@ -283,7 +295,9 @@ class Leader:
             self._send_commit(replica, commit)
 
     def matched(self) -> dict[ReplicaId, int]:
-        """Return the highest durable index of each replica, including the leader."""
+        """Return, by replica id, the highest log index that each replica has stored durably. The
+        leader is included.
+        """
         matched = {replica: progress.matched for replica, progress in self.followers.items()}
         matched[self.core.replica] = self.core.log.durable
         return matched
@@ -340,8 +354,8 @@ class Leader:
         )
 
     def _end_for(self, progress: Progress) -> int:
-        """Return the index of the last log entry that may be sent now to the follower that
-        `progress` tracks.
+        """Return the highest log index that the leader may send to a follower now. `progress` is
+        the follower's replication state.
 
         A learner gets only committed entries. A configuration that it has not seen may need its
         vote, and with entries that no other replica has, it would reject every candidate.
@@ -454,7 +468,8 @@ class Leader:
     def _handle_heartbeat_response(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        """Record a heartbeat response and recover from lost messages.
+        """Record the heartbeat response of the follower `source`. Also resume replication to that
+        follower, in case an earlier append request or its response was lost.
 
         A probe is resent. A follower with requests in flight gets an empty append, and returns to
         probing if it rejects that. A follower that is waiting for a snapshot gets an empty append
@@ -483,7 +498,8 @@ class Leader:
     # --- Read rounds ---
 
     def _start_freshness_round(self) -> None:
-        """Start a read-index round with no reads, which tells followers how current their state is.
+        """Send heartbeats to confirm leadership (Raft's ReadIndex), although no reads are waiting.
+        The confirmation lets followers bound the staleness of their data.
 
         This is needed only if a follower has reported a clock value that no round has confirmed
         yet.
@@ -504,9 +520,9 @@ class Leader:
             progress.round_started_at = progress.sent_at
 
     def _send_round_to_fastest(self) -> None:
-        """Send heartbeats to confirm leadership for the pending reads. Send them only to the
-        followers that confirmed the previous reads. If those no longer form a quorum, send them to
-        all followers.
+        """Send the heartbeats that confirm leadership for pending reads (ReadIndex) to as few
+        followers as possible. Choose the followers that responded first last time, or all followers
+        if those no longer form a quorum.
 
         This saves work on the other followers. They are contacted at the next tick if the round is
         still unconfirmed.

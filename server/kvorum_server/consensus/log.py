@@ -39,7 +39,8 @@ class _PendingWrite:
 
 
 class Log:
-    """The entries after ``start_index``, and how far they are written and durable.
+    """A replica's in-memory Raft log. It also tracks which entries have been written to disk, and
+    which of those have been synced.
 
          compacted      start                    durable     written       last
          v               v                         v           v            v
@@ -108,7 +109,7 @@ class Log:
 
     @property
     def configuration(self) -> Configuration:
-        """The active configuration, which is the newest one in the log.
+        """The group's current membership, from the newest configuration entry in the log.
 
         A configuration takes effect when it is appended, and truncation restores the previous one
         (Raft paper, section 6). The log therefore keeps all configurations since its start.
@@ -121,7 +122,9 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the index, term, timestamp and configuration that precede the first entry."""
+        """Return the index, term and timestamp of the last compacted entry, and the group's
+        membership at that entry.
+        """
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]
         )
@@ -253,8 +256,8 @@ class Log:
     # --- Compaction and snapshots ---
 
     def cut(self, index: int) -> None:
-        """Drop the entries up to `index`, which must be durable. Do nothing if they were already
-        dropped.
+        """Compact the in-memory log by dropping the entries up to `index`, which must be durable.
+        Do nothing if they were already dropped.
         """
         if index <= self.start_index:
             return
@@ -264,7 +267,8 @@ class Log:
         self._start_at(index, term, self._entries[index - self.start_index - 1].stamp)
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Restart the log at a snapshot (Raft paper, section 7).
+        """Reset the log so that it starts after the snapshot that `meta` describes (Raft paper,
+        section 7).
 
         If the log contains the snapshot's last entry, the later entries match the leader's log and
         are kept. They are written again after the installation record, which discards all entries

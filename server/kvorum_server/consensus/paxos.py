@@ -42,7 +42,8 @@ class Paxos:
     __slots__ = ()
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return the next term after `term` that `replica` may use. No two replicas share a term.
+        """Return the lowest term above `term` that is reserved for `replica`. As with Paxos ballot
+        numbers, each term belongs to exactly one replica.
 
         >>> paxos = Paxos()
         >>> paxos.next_term(0, 2), paxos.next_term(2, 3), paxos.next_term(3, 2)
@@ -53,7 +54,7 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return `commit`, the candidate's commit index, for inclusion in its vote requests.
+        """Return the commit index to put in vote requests, which is the candidate's own, `commit`.
         Multi-Paxos voters use it to determine which entries the candidate may lack.
         """
         return commit
@@ -73,7 +74,8 @@ class Paxos:
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Become the leader, after first fetching the most up-to-date voter's log if necessary.
+        """Make the election winner `core` the leader. If one of its voters has a more up-to-date
+        log, fetch the missing entries from that voter first.
 
         A value chosen in an older term is stored on a phase 2 quorum, which overlaps every phase 1
         quorum. The most up-to-date log, by term and then index, therefore contains it.
@@ -96,7 +98,8 @@ class Paxos:
 
 
 class LogRecovery(Candidate):
-    """An elected candidate that is fetching missing entries from a voter.
+    """The role of a replica that has won a Multi-Paxos election, but must fetch missing log entries
+    from a voter before it can lead.
 
     The voter's log contains every chosen entry, so conflicting local entries were never chosen. The
     log is therefore updated in place, like a follower's. Recovery can safely stop halfway: if the
@@ -138,15 +141,17 @@ class LogRecovery(Candidate):
         return False
 
     def request_entries(self, index: int, term: int) -> None:
-        """Request log entries from the voter with the most up-to-date log, starting after (`index`,
-        `term`), the last entry that the two logs may have in common.
+        """Request the log entries after `index` from the voter with the most up-to-date log. `term`
+        is the term of this candidate's entry at `index`, so that the voter can check that the logs
+        match.
         """
         self._requested = (index, term)
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a late vote, or the log entries fetched from a voter. Become the leader once the
-        fetched entries are durable.
+        """Handle a message while this election winner is fetching the log entries that it lacks.
+        The message may hold those entries or a late vote. Become the leader once the entries are
+        durable.
         """
         match message:
             case LogResponse() if source == self._voter:
@@ -182,7 +187,9 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Become the leader after fetching missing log entries, if the votes still form a quorum.
+        """Complete a Multi-Paxos election after the winner has fetched its missing log entries.
+        Become the leader, unless those entries changed the membership so that the votes received
+        are no longer a quorum.
 
         The replica's own vote has arrived, so the recovered log is durable.
         """

@@ -60,8 +60,8 @@ def election_quorum(configuration: Configuration, voters: int) -> int:
 
 
 def halves(configuration: Configuration) -> tuple[tuple[ReplicaId, ...], ...]:
-    """Return the voter sets that each need a quorum: the new and the old set during a membership
-    change (joint consensus), otherwise one.
+    """Return the sets of voters that must each reach a quorum. During a membership change (joint
+    consensus), these are the new and the old set. Otherwise there is only one set.
     """
     if configuration.is_joint:
         return (configuration.voters, configuration.outgoing)
@@ -97,7 +97,8 @@ def can_serve(configuration: Configuration, replicas: Collection[ReplicaId]) -> 
 def keeps_serving(
     before: Configuration, after: Configuration, replicas: Collection[ReplicaId]
 ) -> bool:
-    """Return whether a membership change keeps the group available with only `replicas` alive.
+    """Return whether the group stays available if its membership changes from `before` to `after`.
+    `replicas` are the replicas that are alive.
 
     The group must be able to commit, and to elect a leader if it could before. With a small write
     quorum, a leader can keep writing although too few replicas remain to elect another. The change

@@ -39,7 +39,7 @@ class Raft:
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the replica `core` the leader as soon as it wins the election. A Raft winner has no
-        log entries to fetch first.
+        """Make the election winner `core` the leader immediately. In Raft, the winner already has
+        all committed entries.
         """
         core.become_leader()

@@ -44,7 +44,9 @@ class ReadReady:
 
 @dataclass(frozen=True, slots=True)
 class RoleChange:
-    """A role change to log, with the term, the leader and the reason."""
+    """A change of a replica's Raft role, such as from follower to candidate, to be reported in the
+    server's log output.
+    """
 
     role: Role
     term: int

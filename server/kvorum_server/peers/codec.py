@@ -138,7 +138,9 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
 
 
 def _with_entries(value_type: type[Any]) -> tuple[Any, Any]:
-    """Return the encoder and decoder for a message that carries log entries."""
+    """Return two functions that convert the message class `value_type` to and from its protobuf.
+    The class is one that carries log entries: AppendRequest or LogResponse.
+    """
 
     def encode(message: AppendRequest | LogResponse, proto: Any) -> None:
         proto.term = message.term
@@ -186,9 +188,10 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 
 def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
-    """Transpose the field lists of a heartbeat batch into one tuple per heartbeat.
+    """Return one tuple per heartbeat from a batch that is encoded by column. `fields` holds one
+    list per heartbeat field.
 
-    The field `newer` defaults to zeros, because older releases omit it.
+    `newer` is the list for one more field. It defaults to zeros, because older releases omit it.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])

@@ -42,8 +42,8 @@ class NotExpected(HandshakeRejected):
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """This node's data for peer handshakes: the fields that it sends about itself, and the cluster
-    state against which it validates the other node.
+    """A description of this node for handshakes with other nodes. It holds the node's name and id,
+    which are sent to peers, and the cluster membership, which is used to validate peers.
     """
 
     name: str
@@ -121,8 +121,8 @@ def validate_hello(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Validate `other`, the handshake message of a peer, against this node's data `own`. Raise
-    HandshakeRejected if the two nodes must not communicate.
+    """Check whether this node may communicate with a peer, and raise HandshakeRejected if not.
+    `own` describes this node, and `other` is the peer's handshake message.
 
     `before` is the previous hello from the same identity. `reached` is the highest log position
     that the peer has reported to this process.
@@ -332,8 +332,8 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether the node with the id `identity` is a cluster member, according to this node's
-    data `own`. If `name` is given, the member must also have that name.
+    """Return whether the node id `identity` is in the cluster's member list, which is taken from
+    `own`. If `name` is given, the member must also have that name.
     """
     if own.bootstrap is None:
         return False

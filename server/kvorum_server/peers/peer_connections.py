@@ -80,7 +80,9 @@ class PeerConnections:
         task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Stop the node if a task failed, because an unhandled exception is a bug."""
+        """Stop tracking the finished asyncio `task`. If it raised an exception, stop the node,
+        because an unhandled exception is a bug.
+        """
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None:
@@ -223,7 +225,9 @@ async def _read_hello(stream: AnyStream) -> bytes | None:
 
 
 async def _send_and_close(stream: AnyStream, frame: bytes) -> None:
-    """Send a final frame and close. Errors are ignored, since the peer may stop immediately."""
+    """Send `frame` as the last message on `stream`, and close the stream. Ignore timeouts and
+    broken connections, because the peer may already have stopped.
+    """
     with contextlib.suppress(TimeoutError, StreamBroken):
         async with asyncio.timeout(LAST_FRAME_SECONDS_MAX):
             await stream.write(frame)

@@ -31,7 +31,9 @@ def envelope_bytes(envelope: Envelope) -> int:
 
 
 def encode_packets(packets: list[Packet]) -> list[bytes]:
-    """Return frames of about FRAME_BYTES_MAX, with votes and heartbeats first."""
+    """Encode the messages in `packets`, which are queued for one peer, as PeerFrame protobufs of up
+    to about FRAME_BYTES_MAX each. Votes and heartbeats come before other Raft messages.
+    """
     frames = [packet for packet in packets if isinstance(packet, bytes)]
     envelopes = [envelope for packet in packets if isinstance(packet, list) for envelope in packet]
     if len(packets) > 1:  # a single turn's packet is already sorted

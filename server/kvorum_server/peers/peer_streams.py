@@ -68,12 +68,15 @@ class LocalPeer(Protocol):
     """
 
     def introduction(self) -> LocalNode:
-        """Return what this node reports about itself in a handshake and validates peers against."""
+        """Return this node's data for peer handshakes, such as its name, its node id and the
+        cluster's member list.
+        """
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
         """Return the peers that this node should connect to. `connected` is the number of peers
-        connected now. Without a majority, the result also includes all configured addresses.
+        connected now. While this node cannot reach a majority of the members, the addresses in its
+        server options are included too.
         """
         ...
 
@@ -254,23 +257,23 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Return the peer that this node expects at `address`. Return None if the address is not on
-        the list of peers, or if this node is shutting down.
+        """Look up `address` in this node's list of peers, and return the peer listed for it. Return
+        None if there is none, or if this node is shutting down.
         """
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
-        """Stop connecting to `address`, and report the peer `lost`, which was last seen there, as
-        disconnected.
+        """Stop trying to connect to `address`, and report its peer as disconnected. `lost` is the
+        id of the node that was last connected at that address.
         """
         self._dialled.discard(address)
         self.report_lost(lost)
 
     def has_to_dial(self, contact: Contact) -> bool:
-        """Return whether this node must connect to `contact`: no stream between the two exists, and
-        this node is the one of the pair that is responsible for opening it.
+        """Return whether this node must open a stream to the peer `contact`. Return False if a
+        stream exists, or if the peer is responsible for opening it.
 
-        That is the case if this node has the smaller identity, does not know the peer's identity,
+        This node is responsible if it has the smaller identity, does not know the peer's identity,
         or belongs to no cluster yet.
         """
         own = self._member.introduction()
@@ -297,7 +300,7 @@ class PeerStreams:
             stream.put(envelopes, sum(map(envelope_bytes, envelopes)))
 
     def send_log_end(self) -> None:
-        """Send the position up to which this node's write-ahead log is synced to all peers.
+        """Tell all connected peers how far this node's write-ahead log is synced to disk.
 
         The peers use it to detect that this node was restarted from an old copy of its data
         directory.
@@ -389,7 +392,8 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established)
 
     def _has_stream_with(self, hello: PeerHello) -> bool:
-        """Return whether there is a stream to the process that sent `hello`.
+        """Return whether this node already has a stream to the peer process that sent the handshake
+        message `hello`.
 
         A stream to an earlier process of the same node does not count, because it is dead.
         """
@@ -403,8 +407,8 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate `first`, the handshake reply of `contact` on an outgoing connection. Return
-        whether the stream is established and, if it is not, why it must be closed.
+        """Validate the handshake reply `first` from the peer `contact`, to which this node has
+        connected. Return whether to keep the stream or close it, and the reason for closing it.
 
         `certified` is the name in the peer's certificate, or empty without TLS.
         """
@@ -453,8 +457,8 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
-        """Handle an outgoing connection to `contact` that failed or was rejected before the peer
-        sent its handshake reply. `status` and `reason` describe the failure.
+        """Log that connecting to the peer `contact` failed with the gRPC `status` and `reason`,
+        before the handshake completed. If the peer rejected this node, this node may also stop.
         """
         peer = contact.name or contact.address
         if status == REFUSED:
@@ -560,11 +564,10 @@ class PeerStreams:
             self._rejected_by_peer(peer, hello.removal)
 
     def _rejected_by_peer(self, name: str, reason: str) -> None:
-        """Log that the peer `name` has rejected this node's handshake, and stop this node if
-        necessary.
+        """Log that the peer `name` has rejected this node's handshake. Stop this node if it has not
+        joined a cluster yet, or if most peers reject it and none is connected.
 
-        A node without a cluster stops. A member stops only if most peers reject it and none is
-        connected, so that an outsider cannot stop a healthy member.
+        A single rejection does not stop a member, so that an outsider cannot stop a healthy one.
         """
         self._warn_once("refused by peer", name, reason, reason)
         self._rejected_by.add(name)
@@ -575,8 +578,8 @@ class PeerStreams:
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
-        """Log that this node has rejected the peer `name` on an outgoing connection. If this node
-        belongs to no cluster yet and the rejection is not temporary, also stop this node.
+        """Log that this node connected to the peer `name` and rejected its handshake. A permanent
+        rejection also stops this node if it has not joined a cluster yet.
         """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
@@ -639,8 +642,10 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Join the cluster whose initial members and settings a peer has sent in `bootstrap`. Do
-        nothing if this node already has a cluster, is configured for another one, or is listed
+        """Join the cluster that a peer has announced. `bootstrap` holds that cluster's initial
+        members and settings.
+
+        Do nothing if this node already has a cluster, is configured for another one, or is listed
         neither in `bootstrap` nor in `members`.
         """
         own = self._member.introduction()

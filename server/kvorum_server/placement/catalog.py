@@ -207,9 +207,11 @@ class CatalogMachine:
         return None
 
     def _check_not_in_use(self, text: str) -> Error | None:
-        """Reject revoking a certificate that a node uses.
+        """Check that the certificate with the serial number `text` may be revoked. Return an Error
+        if the number is invalid or a node uses the certificate, otherwise None.
 
-        That would disconnect the node, and the cluster might then lack the quorum to undo it.
+        Revoking a node's certificate would disconnect the node, and the cluster might then lack the
+        quorum to undo it.
         """
         try:
             serial = parse_serial(text)
@@ -322,8 +324,9 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """Write the stored key-value pairs that differ between `before` and `after`, and delete the
-        removed ones.
+        """Update the account records in `table`, such as users or roles, from the old set `before`
+        to the new set `after`. Write only new and changed records, and delete those that `after`
+        lacks.
 
         Messages are compared with ``is``, because there may be thousands.
         """
@@ -370,8 +373,8 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """Update a member's name, address, zone, weight and highest supported feature level (format
-        version) to the values that it reports in `described`.
+        """Update a cluster member's record with the values in the command `described`: its name,
+        address, zone, weight and newest supported data format version.
         """
         member = self.roster.members.get(described.identity)
         if member is None:
@@ -414,8 +417,9 @@ class CatalogMachine:
     # --- Read ---
 
     def read(self, query: Query, log_time: int = 0, last_index: int = 0) -> Result | RunningScan:
-        """Return the members and the feature level (format version), or the users and roles, as the
-        query requests.
+        """Run a query on the cluster's metadata, and return the result. A ``members`` query lists
+        the members, their replicas and the data format version. A ``users`` query lists the users
+        and roles.
         """
         result = Result()
         if query.HasField("users"):
@@ -463,11 +467,12 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the commands that the leader should propose at `log_time` (the cluster's clock, in
-        ms). While auth is enabled, this is a periodic no-op whose entry stores the current time.
+        """Return the periodic commands that the leader should propose now. While auth is enabled, a
+        no-op is proposed at intervals, so that the cluster's clock is saved in the log. `log_time`
+        is that clock's current value in milliseconds.
 
-        Tokens expire in log time, and only the stamp of the last entry is stored. A restarted
-        cluster and ``kvorum-server token`` both continue from that stamp.
+        Tokens expire by that clock, and only the timestamp of the last entry is stored. A restarted
+        cluster and ``kvorum-server token`` both continue from that timestamp.
         """
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]
@@ -534,8 +539,8 @@ class CatalogMachine:
                 yield self._key(table, suffix), message.SerializeToString(deterministic=True)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Write the stored key-value pairs that differ between `before` and `after`, and delete the
-        removed ones.
+        """Update the cluster's metadata in storage from the old rows `before` to the new rows
+        `after`. Write only new and changed rows, and delete the rows that `after` lacks.
         """
         for key in before.keys() - after.keys():
             self._overlay.delete(key)

@@ -44,7 +44,8 @@ class RingNode:
 
 @cache
 def points_of(number: int) -> tuple[int, ...]:
-    """Return the sorted hash ring positions of the node with the ring number `number`.
+    """Return a node's positions on the consistent hashing ring, sorted. They are derived from
+    `number`, a small integer that is assigned to each member.
 
     A replacement node inherits the old node's number, and therefore its position on the ring.
 
@@ -56,8 +57,8 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """Return the clockwise distance on the hash ring from the position `token` to `node`, divided
-    by the node's weight.
+    """Return how far `node` is from the position `token` on the consistent hashing ring. The result
+    is the clockwise distance to the node's next position, divided by the node's weight.
     """
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
@@ -93,8 +94,8 @@ def place(
     partitions: int,
     replicas: int,
 ) -> dict[GroupId, tuple[NodeId, ...]]:
-    """Choose the nodes that should hold the replicas of each group in `present`. Return the chosen
-    node identities by group, with the preferred leader first.
+    """Assign the replicas of each Raft group to nodes. Return the chosen node ids by group, with
+    the preferred leader first.
 
     `present` gives the current holders. Replicas on nodes that are not in `nodes` are reassigned.
     With fewer nodes than `replicas`, every node holds every group.
@@ -270,7 +271,8 @@ class _Layout:
     def movable_leadership(
         self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return a group whose leadership can move from `source` to `target`, or None.
+        """Return a Raft group that prefers the node `source` as its leader and also has a replica
+        on the node `target`, so that `target` could lead instead. Return None if there is none.
 
         Groups in `excluded` are skipped. Of the others, the one nearest to `target` on the ring
         wins.
@@ -295,7 +297,7 @@ def _balance(
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
     move: Callable[[GroupId, NodeId, NodeId], None],
 ) -> None:
-    """Even out the load of the nodes by moving one replica or leadership at a time.
+    """Balance the number of replicas, or of leaders, across the nodes by moving one at a time.
 
     `excess` has each node's load minus its target, and is updated in place. `movable` finds a group
     that can move between two nodes, and `move` performs the move.
@@ -311,8 +313,9 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """Return the shortest sequence of (group, source, target) moves that shifts one unit of load
-    from an overloaded node to an underloaded one. Return an empty tuple if there is none.
+    """Return the shortest chain of moves that takes one replica (or leader role) from an overloaded
+    node and gives one to an underloaded node. Each move is a (group, source node, target node)
+    tuple. Return an empty tuple if no chain exists.
 
     One move is usually enough. More are needed if the overloaded node has no group that the
     underloaded one may hold. No group moves twice in a sequence.

@@ -88,7 +88,8 @@ class Roster:
 
     @property
     def is_spread(self) -> bool:
-        """Whether the cluster has several partitions, so that a node may hold only some of them.
+        """Whether the cluster has more than one data partition. If so, each node may hold replicas
+        of only some partitions.
 
         In that case, a new member starts with only a replica of the catalog, and a removed member
         keeps its replicas until others take them over. The catalog leader plans these moves (see
@@ -293,7 +294,9 @@ class Roster:
         self._take_seats(member, version, immediately=not self.is_spread)
 
     def drain(self, command: DrainMember) -> None:
-        """Start or stop draining a member of its partitions. It remains a member."""
+        """Mark a member as draining, so that its partitions move to other nodes while it stays in
+        the cluster. If ``command.undo`` is set, clear the mark instead.
+        """
         member = self._known(command.name)
         if member.leaving_since:
             raise CatalogRejection(f"{command.name} is already being removed from the cluster")
@@ -328,7 +331,7 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Mark `member` as leaving the cluster, and start removing its replicas.
+        """Mark `member` as leaving the cluster, and start removing the replicas that it holds.
 
         Its partition replicas are unassigned now if `immediately` is set, or else when the planner
         moves them. Its catalog replica is unassigned last.
@@ -380,8 +383,9 @@ class Roster:
                 self._finish_removal(member, version)
 
     def recover(self, command: RecoverCluster, version: int) -> None:
-        """Make the surviving node in `command` the only cluster member, and the only replica of the
-        Raft groups in `command`. Used after a permanent loss of quorum.
+        """Shrink the cluster to the single node ``command.survivor`` after a permanent loss of
+        quorum. That node becomes the only member, and holds the only replica of each group in
+        ``command.groups``.
         """
         survivor = MemberInfo()
         survivor.CopyFrom(command.survivor)
@@ -396,8 +400,9 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """Take the next step in removing the leaving `member`. Once no partition has a replica on
-        it, unassign its catalog replica. Once that is gone too, delete it from the member list.
+        """Continue removing `member` from the cluster. First wait until it holds no data partition.
+        Then unassign its replica of the metadata group (the catalog). Once that replica is removed,
+        delete the member.
         """
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):

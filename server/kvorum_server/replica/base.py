@@ -68,7 +68,7 @@ class ReplicaBase:
     # --- Time and role ---
 
     def at(self, now: int) -> None:
-        """Set the current time to `now`, in milliseconds of the node's monotonic clock."""
+        """Update this replica's clock to `now`, the node's monotonic time in milliseconds."""
         self._now = now
         self.consensus.at(now)
 
@@ -81,7 +81,9 @@ class ReplicaBase:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this replica considers itself the leader and has a state to serve from."""
+        """Whether this replica is the Raft leader, as far as it knows, and its state machine data
+        is intact.
+        """
         return self.consensus.leader == self.replica and not self.consensus.rebuilding
 
     def is_fresh(self, staleness_ms_max: int) -> bool:
@@ -90,8 +92,8 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Estimate the time on the group's replicated clock `milliseconds` ago. The estimate may be
-        later than the true time.
+        """Estimate what the group's clock showed `milliseconds` ago. That clock is the timestamp
+        that the leader writes into log entries. The estimate may be too late.
 
         A follower adds the time since it was last known to be up to date.
         """
@@ -108,8 +110,8 @@ class ReplicaBase:
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
-        """Return the metadata for a snapshot of this replica's current state: the last applied
-        index and term, the group's clock, and the Raft configuration.
+        """Return the metadata for a snapshot of this replica: the index and term of the last
+        applied entry, the replicated clock's time in milliseconds, and the group's membership.
         """
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
@@ -137,7 +139,9 @@ class ReplicaBase:
     # --- Output ---
 
     def _remember_sender(self, source: ReplicaId, peer: NodeId) -> None:
-        """Remember the node of a sender that is not in the configuration, for responses."""
+        """Record that messages from the replica `source` come from the node `peer`. This allows
+        responding to a replica that is not in the group's known membership.
+        """
         if len(self._sender_nodes) >= UNKNOWN_SENDERS_MAX:
             self._sender_nodes.clear()
         self._sender_nodes[source] = peer
@@ -160,8 +164,8 @@ class ReplicaBase:
             outbox.send_message(identity, self.group, self.replica, target, message)
 
     def step_consensus(self, source: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Pass `message` to the consensus core if it is a consensus message. Any other message is a
-        notice that this replica was removed from its group, and is only logged.
+        """Pass a Raft message from the replica `source` to the consensus algorithm. If `message` is
+        instead a notice that this replica was removed from its group, only log it.
         """
         if isinstance(message, ConsensusMessage):
             self.consensus.step(source, message)
@@ -177,7 +181,7 @@ class ReplicaBase:
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
-        """Return a record for the server's log output that describes a state change of this
-        replica. `name` is the event, such as "replica removed".
+        """Return an event about this replica for the server's log output. `name` is the event's
+        name, such as "state lost", and `details` holds its fields.
         """
         return Transition(name, self.group, self.replica, details)

@@ -90,8 +90,8 @@ class Batch:
 
 @dataclass(slots=True)
 class Admitted:
-    """A client's commands after validation: those accepted for the log, and an encoded error for
-    each rejected one.
+    """The result of validating a batch of client commands. It holds the accepted commands, which
+    will be appended to the Raft log, and an encoded error for each rejected one.
     """
 
     submissions: list[Submission]
@@ -194,9 +194,8 @@ def admit(
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Set the ``must_yield`` flag on the commands at the indexes `positions` in `submissions`, and
-    return the whole list as an encoded batch. A flagged command fails with LOCKED, because an
-    earlier request is waiting for the same keys.
+    """Flag the commands at the indexes `positions` in `submissions` to fail with a LOCKED error,
+    because an earlier request is waiting for their keys. Return all commands as an encoded batch.
 
     The commands are rejected at apply and not here, because only apply knows whether a command is a
     retry of one that has already taken effect.
@@ -207,8 +206,8 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return a mapping from index to an encoded LOCKED error, for each index in `positions` at
-    which the command list `submissions` has a transaction's Prepare command.
+    """Reject the two-phase commit Prepare commands among `submissions`, checking only the indexes
+    in `positions`. Return an encoded LOCKED error for each rejected command, by index.
 
     Below feature level 5, no other command can be made to wait for a queued transaction.
     """
@@ -217,8 +216,8 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 
 
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
-    """Write the authenticated user's number and resource limits into each command before it is
-    logged. Return whether any command was modified.
+    """Add the authenticated user's numeric id and quotas to each command in `submissions`, before
+    it is appended to the Raft log. Return whether any command was modified.
 
     Leases that the user must not renew are removed from keep-alives.
     """
@@ -249,7 +248,9 @@ def _check_request_id(submission: Submission, level: int) -> Error | None:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Reject a batch that is marked as urgent unless it contains only lease keep-alives."""
+    """Return the batch `admitted` unchanged if all its commands are lease keep-alives. Otherwise
+    reject all its commands, because only keep-alives may be sent in a high-priority (urgent) batch.
+    """
     if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
         return admitted
     rejection = error_result(

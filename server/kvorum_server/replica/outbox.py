@@ -51,8 +51,8 @@ It exceeds 1 so that watches can catch up.
 
 @dataclass(slots=True)
 class SendAfterSync:
-    """Consensus messages that a replica may send only after its pending write to the write-ahead
-    log is durable, and the log position at which that write ends.
+    """Raft messages that must wait until a write to the write-ahead log is synced. ``last``
+    identifies the last log entry of that write.
     """
 
     group: GroupId
@@ -166,10 +166,10 @@ class Outbox:
         return watched
 
     def into(self, effects: Effects) -> None:
-        """Add the collected messages, replies, watch events and statistics to `effects`, the I/O
-        that the node performs next. Write-ahead log records are not included.
+        """Copy this outbox's messages, replies, watch events and statistics into `effects`, the
+        output that the node sends next.
 
-        The records become a separate Write.
+        Write-ahead log records are not included; they become a separate Write.
         """
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes

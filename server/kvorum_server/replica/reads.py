@@ -241,9 +241,10 @@ class ReadQueue:
         return self._points.is_ready or self._ranges.is_ready
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Queue `queries`, which the replica's applied data is now recent enough to answer. Run
-        single-key reads immediately if no other is queued and ``responses.budget``, the limit on
-        read work, allows them.
+        """Queue `queries` for execution; the replica has applied all entries that they must see.
+
+        Single-key reads run immediately if no other is queued and ``responses.budget``, the limit
+        on read work, allows them.
         """
         budget, points = responses.budget, self._points
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
@@ -326,7 +327,9 @@ class ReadQueue:
         return min(slice_rows, max(RANGE_ROWS_MIN, items))
 
     def _close(self, connection: int) -> None:
-        """Decrement the number of scans in progress for `connection`."""
+        """Record that one range scan of the client `connection` has ended, by decrementing that
+        client's count of open scans.
+        """
         self._open[connection] -= 1
         if self._open[connection] == 0:
             del self._open[connection]
@@ -433,8 +436,8 @@ class ReadQueue:
 
 
 class ReadResponses:
-    """Collects query results by client connection. Each result's size is subtracted from
-    ``budget``. The budget limits how much the node reads before it resumes its other work.
+    """Collects query results, grouped by client connection. The size of each result counts against
+    ``budget``, which limits how much the node reads before it turns to other work.
     """
 
     __slots__ = ("_group", "_served", "budget", "count", "moment", "of")

@@ -199,10 +199,8 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has no work left. Outgoing Raft messages may first be moved
-        to `outbox`, and then do not count as work.
-
-        The messages are sent only if they are the consensus core's only output.
+        """Return whether this replica has no work left. If its only work is sending Raft messages,
+        first move them to `outbox`.
 
         This is a fast path, because most incoming messages only update timestamps.
         """
@@ -284,8 +282,7 @@ class Replica(ReplicaBase):
 
     def apply(self, outbox: Outbox) -> None:
         """Apply committed log entries to the state machine, and reply to their clients. Stop early
-        when ``outbox.budget.commands``, the number of commands that may still be applied, is used
-        up.
+        once the limit of ``outbox.budget.commands`` commands is reached.
         """
         self._turns_waited = 0
         budget = outbox.budget
@@ -330,7 +327,9 @@ class Replica(ReplicaBase):
 
     @property
     def holds_skipped_entry(self) -> bool:
-        """Whether the log still contains an entry that was skipped on an operator's request."""
+        """Whether the Raft log still contains an entry that this replica did not execute, because
+        an operator marked it to be skipped.
+        """
         return any(self.log_start < skipped <= self.applied[0] for skipped in self._skipped)
 
     @property
@@ -361,8 +360,8 @@ class Replica(ReplicaBase):
         )
 
     def wait_with_backlog(self) -> bool:
-        """Count one more delay in applying the committed entries; delays produce larger batches.
-        Return False if the limit on delays is exceeded, so that the entries must be applied now.
+        """Ask to postpone applying the committed entries, so that more of them can be applied in
+        one batch. Return False if they were postponed too often and must be applied now.
         """
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX

@@ -240,15 +240,17 @@ class Requests:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether the next timer tick has work: postponed transaction commands to append, or
-        queries to retry that a transaction's lock has blocked.
+        """Whether there is work for the next timer tick. That work is appending postponed
+        transaction commands to the log, or retrying queries that are blocked by locks.
         """
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Schedule all postponed commands for appending to the log. Commands that continue or
-        finish transactions may be postponed by up to one timer tick, so that they can share a log
-        entry with other commands.
+        """Schedule all postponed transaction commands for the next log entry. Called every timer
+        tick.
+
+        Commands that continue or finish transactions may wait up to one tick, so that they can
+        share a log entry with other commands.
         """
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
@@ -474,8 +476,8 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap `submission`, a command that this node generated, in an ``Admitted``. Client commands
-    have the same type, so both kinds can be batched together.
+    """Return `submission`, a command that this node generated, as an already validated batch of one
+    command. It can then share a log entry with client commands.
 
     Its request id is its kind: the field number of the command in ``Submission``.
     """

@@ -139,7 +139,9 @@ class SnapshotSender:
         return self._idle_ticks < self._config.snapshot_timeout_ticks
 
     def close(self) -> None:
-        """Release the engine snapshot."""
+        """End this transfer: drop the unacknowledged chunks, and release the storage engine's
+        point-in-time view from which they were read.
+        """
         self._rows = None
         self._unacknowledged.clear()
         self._resend_from = None

@@ -404,9 +404,9 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self) -> None:
-        """Stop sending entries from ``LogTail``, the on-disk copy of the log, to followers that no
-        longer need it or have timed out. A follower no longer needs it once its next entry is in
-        the in-memory log.
+        """Check the followers that are catching up from ``LogTail``, an on-disk copy of compacted
+        log entries. Stop sending to a follower that has timed out, or whose next entry is in the
+        in-memory log.
 
         The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
         """

@@ -240,8 +240,8 @@ class StateCheck:
             replica.send(leader, own, outbox)
 
     def is_damaged(self, source: ReplicaId, message: StateDamage) -> bool:
-        """Return whether this replica's data is corrupt, according to `message`. The message
-        carries the hash that the majority of the replicas computed.
+        """Return whether this replica's data is corrupt, which means that its hash differs from the
+        hash that most replicas computed. The leader reports the majority's hash in `message`.
 
         The message is checked against the replica's own hash at that index, so a late or duplicate
         message is harmless.

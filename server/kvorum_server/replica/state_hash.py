@@ -37,8 +37,9 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 
 def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
-    """Yield the storage rows of a replica that must be equal on all replicas. Yield None for each
-    row that may differ, such as compacted history, so that the caller can count all rows read.
+    """Yield a replica's storage rows, to be hashed and compared with those of other replicas. Yield
+    None in place of a row that is allowed to differ, such as compacted history, so that the caller
+    can still count it.
 
     Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """
@@ -94,7 +95,10 @@ class StateHasher:
     __slots__ = ("_rows", "_sum", "_view", "index")
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
-        """Start hashing `view`, an engine snapshot taken after the entry at `index`."""
+        """Prepare to hash a replica's data as of the log entry at `index`. `view` is a storage
+        snapshot taken after that entry was applied, and `space` is the number of the replica's key
+        prefix.
+        """
         self.index = index
         self._view = view
         self._rows = _rows_and_gaps(view, space)
@@ -119,5 +123,5 @@ class StateHasher:
         return total % MODULUS
 
     def close(self) -> None:
-        """Release the engine snapshot. Idempotent."""
+        """Release the storage snapshot that was being hashed. Calling this again does nothing."""
         self._view.close()

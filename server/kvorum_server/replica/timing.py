@@ -23,7 +23,9 @@ def errors_in(results: list[bytes]) -> int:
 
 
 class LogMoments:
-    """The times at which a leader's entries became durable and committed."""
+    """Records when a leader's log entries were synced to its disk and when they were committed, for
+    latency metrics.
+    """
 
     __slots__ = ("_committed", "_durable")
 
@@ -112,7 +114,7 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the counters of completed requests, in the order in which they were created. There
-        is one for each combination of Raft group, operation and arrival time.
+        """Return the counts of completed requests, for metrics. There is one record for each
+        combination of Raft group, operation and arrival time, in order of creation.
         """
         return list(self._of.values())

@@ -65,8 +65,8 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether the RocksDB iterator ``limited`` stopped early because it skipped its
-        maximum number of consecutive deleted keys (tombstones).
+        """Return whether RocksDB stopped the iterator ``self.limited`` early because it met too
+        many consecutive deleted keys (tombstones).
         """
         try:
             self.limited.status()
@@ -78,9 +78,9 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield the (key, value) rows of `cursor` in key order, from the key `start` to the cursor's
-    upper bound. Skip the key ranges that are known to be deleted. The callback `present` returns
-    these ranges, or None if they are not available.
+    """Yield the (key, value) rows from the key `start` to the upper bound of `cursor`, in key
+    order. To avoid reading tombstones, skip the deleted key ranges that the callback `present`
+    returns, if any.
 
     The generator keeps no iterator in a local variable, so that the engine can release them.
     """
@@ -159,8 +159,8 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
-    """Yield the rows with keys in [start, end), using a `cursor` that is shared with other scans.
-    If another scan moves the cursor between two rows, seek back to this scan's position.
+    """Yield the rows with keys in [start, end). Other scans may move `cursor` between two rows;
+    this scan then seeks back to where it left off.
     """
     _seek(cursor, end if reverse else start, reverse, past=reverse)
     while cursor.iterator.valid():

@@ -238,8 +238,8 @@ def _write_owner(path: Path, identity: NodeId) -> None:
 
 
 def record_owner(data: Path, identity: NodeId) -> None:
-    """Write the node id `identity` to ``identity.txt`` in the RocksDB directory, unless a valid
-    file exists.
+    """Record which node owns the data directory `data`, by writing the node id `identity` to
+    ``identity.txt`` next to RocksDB's files. Keep the file if it already holds a valid id.
     """
     path = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(path):
@@ -281,8 +281,8 @@ def _open_wal(
 
 
 def must_join(data: Path, recovered: Recovered) -> bool:
-    """Return whether the node has lost its write-ahead log. If so, it may only join a running
-    cluster, and must not bootstrap a new one.
+    """Return whether this node must join a running cluster instead of bootstrapping a new one. That
+    is the case if its corrupt write-ahead log was moved aside and it has not rejoined since.
 
     Otherwise three nodes corrupted at the same time would bootstrap an empty cluster in place of
     their own. The quarantine directory is the only record of the loss, so it must not be removed
@@ -387,7 +387,8 @@ def _state_quarantine_name(number: int) -> str:
 
 
 def _move_files(state: Path, target: Path) -> Path:
-    """Move the files of the directory `state` into `target`.
+    """Move all regular files from the directory `state` into the directory `target`, sync both
+    directories, and return `target`.
 
     ``damage.txt`` moves last, so that a restart resumes an interrupted move.
     """
@@ -404,7 +405,8 @@ def _move_files(state: Path, target: Path) -> Path:
 
 
 def _place(data: Path) -> Path:
-    """Return the directory to move corrupt files into.
+    """Return the quarantine directory inside the data directory `data` to which corrupt files
+    should be moved.
 
     That is a new quarantine directory, or the newest one if a crash left it incomplete.
     """

@@ -29,8 +29,9 @@ class EngineStats:
 
 
 class EngineSnapshot(Protocol):
-    """A point-in-time view of a storage engine's rows. It costs nothing until the engine is written
-    to.
+    """A read-only, point-in-time view of a storage engine's key-value pairs.
+
+    It uses no resources until the next write to the engine.
     """
 
     def get(self, key: bytes) -> bytes | None:
@@ -49,7 +50,8 @@ class EngineSnapshot(Protocol):
 
 
 class Engine(Protocol):
-    """An ordered table of byte rows. All methods except ``flush`` run in the node's main thread.
+    """The interface of a storage engine: a sorted map from byte keys to byte values. Each key-value
+    pair is called a row. All methods except ``flush`` run in the node's main thread.
 
     A failed read or write raises :class:`~.errors.EngineDamage`, which stops the process. A reader
     that spans several turns holds a scan, or a snapshot if it needs several scans. Both are

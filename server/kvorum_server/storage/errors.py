@@ -134,20 +134,18 @@ class EngineDamage(StorageError):
 
     @property
     def is_corruption(self) -> bool:
-        """Whether this error means that stored data is corrupt or missing, not just inaccessible.
+        """Whether this error means that stored data is corrupt or missing.
 
-        If they are only inaccessible, for example on a full disk, quarantine would not help.
-
-        >>> EngineDamage("read", "state", "Corruption: block checksum mismatch").is_corruption
-        True
+        It is False if the data is only inaccessible, for example on a full disk, because quarantine
+        would not help then.
         """
         reason = self.reason.replace(f"{self.directory}/", "")  # the path could match any pattern
         return any(sign in reason for sign in CORRUPTION_SIGNS)
 
 
 class StateDamaged(StorageError):
-    """A group's stored state ends at an earlier log index than the write-ahead log records as
-    flushed, so state files are missing or outdated.
+    """A Raft group's RocksDB files are missing or outdated. Their last applied index is lower than
+    the index that the write-ahead log records as flushed.
     """
 
     def __init__(self, group: int, found: int, expected: int) -> None:

@@ -78,12 +78,11 @@ class Extent:
 
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
-    """Detect missing files at the end of the write-ahead log. `segments` are the file numbers found
-    on disk. If a higher number was recorded as the newest, return the first missing number.
+    """Return the number of the first file that is missing from the end of the write-ahead log, or
+    None if none is known to be missing. `segments` are the file numbers found on disk.
 
-    Return None if there is none, or if the extent file is missing, corrupt or stale.
-
-    `boot` is the last boot count in the log.
+    They are compared with the newest number recorded in the extent file (see ``Extent``). Return
+    None if that file is missing, corrupt or stale. `boot` is the last boot count in the log.
     """
     if EXTENT_FILE not in disk.names():
         return None

@@ -41,8 +41,9 @@ class Gaps:
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return the key at which a reverse scan from `key` can resume: the start of the range of
-        deleted keys just below `key`, or `key` itself if no such range is known.
+        """Return the key from which a reverse scan at `key` should continue in order to skip
+        deleted keys. If a known range of deleted keys lies directly below `key`, return its start.
+        Otherwise return `key`.
         """
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
@@ -92,6 +93,8 @@ class Gaps:
                 self.found(key, after)
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if tracked ranges have zero length, overlap or touch."""
+        """Raise AssertionError if any recorded range of deleted keys is empty, or overlaps or
+        adjoins another.
+        """
         bounds = [bound for pair in zip(self._starts, self._ends, strict=True) for bound in pair]
         assert all(one < other for one, other in pairwise(bounds))

@@ -420,7 +420,7 @@ class LiveEntries:
                 ranges[group] = (lowest, first - 1)
 
     def segments(self) -> list[int]:
-        """Return the tracked segments, oldest first."""
+        """Return the numbers of the write-ahead log's tracked segment files, oldest first."""
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:

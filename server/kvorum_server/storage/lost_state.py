@@ -43,8 +43,8 @@ def has_whole_log(replica: RecoveredReplica) -> bool:
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Reset a replica that has lost its state machine data but still has its log. It will rebuild
-    the data under the new key prefix number `space`.
+    """Prepare `replica` to rebuild its lost state machine data; its log is still intact. The
+    rebuilt rows will be stored under a new key prefix, whose number is `space`.
 
     Return the reset replica and the records to append to the write-ahead log.
 

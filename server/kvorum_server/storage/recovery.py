@@ -358,8 +358,9 @@ def read_log(disk: Disk, segment_bytes: int) -> FoundLog | None:
 def _repaired(
     disk: Disk, reading: LogReader, files: Sequence[SegmentFile], segment_bytes: int
 ) -> FoundLog:
-    """Erase everything after the last intact write in the write-ahead log. Close the older segment
-    files, which are no longer appended to.
+    """Repair the write-ahead log after a crash by erasing everything after the last complete write,
+    and return the repaired log. Older segment files are closed, because they are no longer appended
+    to.
     """
     segments = [found for found in files if found.number <= reading.end.segment]
     torn_bytes = sum(_repair_segment(found, reading.claim, reading.end) for found in segments)

@@ -107,7 +107,8 @@ def unescape(escaped: bytes) -> bytes:
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the row keys [start, end) that store the user keys from `key` to `range_end`.
+    """Convert a client's key range, from `key` to `range_end`, into the range [start, end) of
+    storage keys in `table`. `space` is the number of the replica's key prefix.
 
     The range is empty if start >= end.
 
@@ -124,9 +125,10 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
 
 @dataclass(slots=True)  # not frozen, for speed: every write creates one
 class MetaRow:
-    """A replica's stored progress: the index, term and timestamp (ms) of its last applied entry,
-    and its current and compacted revisions. The revisions are 0 for the group that holds the
-    cluster's metadata (the catalog).
+    """The storage row that records how far a replica has applied its log. It holds the index, term
+    and timestamp (ms) of the last applied entry, and the current and compacted revisions.
+
+    The revisions are 0 for the group that holds the cluster's metadata (the catalog).
 
     This is the first row of a space and starts with the format number, so a reader can check the
     format before reading other rows. It is written atomically with the rows of every applied entry,

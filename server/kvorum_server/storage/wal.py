@@ -206,8 +206,8 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a header without records to the write-ahead log. The header states the position up
-        to which the log is synced, and is called a claim.
+        """Append a marker to the write-ahead log that records how far the log has been synced. The
+        marker, called a claim, is a write header without records.
 
         Without it, recovery could not distinguish corruption of the last write before an idle
         period from an interrupted write.
