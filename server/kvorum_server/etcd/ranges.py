@@ -155,7 +155,7 @@ class RangeReader:
             unread = await _count(context, rest)
         else:
             gap_count = 0 if known.gap is None else await _count(context, known.gap)
-            unread = known.count + known.sign * gap_count - read
+            unread = known.keys + known.sign * gap_count - read
         self._counts.remember(user, rest, is_reverse, unread)
         selection.add_unread(unread)
 

@@ -54,9 +54,9 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
 
 
 class KnownCount(NamedTuple):
-    """A way to count a span: ``count``, plus ``sign`` times the number of keys in ``gap``."""
+    """A way to count a span: ``keys``, plus ``sign`` times the number of keys in ``gap``."""
 
-    count: int  # type: ignore[assignment]
+    keys: int
     gap: Span | None = None
     sign: int = 0
 

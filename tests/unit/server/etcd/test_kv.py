@@ -1,0 +1,207 @@
+"""etcd's KV service on one node. tests/etcd/test_differential.py compares it with etcd itself."""
+
+import asyncio
+
+import pytest
+
+from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.config import Config, ConfigError
+from kvorum_server.etcd import api, context, direct_calls, errors, keyspace, kv, ranges, selection
+from kvorum_server.etcd.writes import TXN_OPERATIONS_MAX
+from tests.kit.local_etcd_api import failure, serving
+
+SMALL_PAGES = {"scan_page_keys_max": 4, "range_keys_max": 8}
+ALL = {"key": b"\x00", "range_end": b"\x00"}
+
+
+def put(key, value=b"v", **options):
+    return pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, **options))
+
+
+def get(**fields):
+    return pb.RequestOp(request_range=pb.RangeRequest(**fields))
+
+
+def delete(**fields):
+    return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(**fields))
+
+
+def keys(response):
+    return [one.key for one in response.kvs]
+
+
+def as_reported(expected):
+    return expected.status.name, expected.message
+
+
+async def fill(served, count, value=b"v"):
+    names = [b"k%03d" % number for number in range(count)]
+    await asyncio.gather(*(served.kv.put(name, value) for name in names))
+    return names
+
+
+async def test_both_apis_share_keys_and_revisions(tmp_path):
+    async with serving(tmp_path) as served:
+        first = await served.kv.put("a", "1")
+        response = await served.etcd.Put(pb.PutRequest(key=b"a", value=b"2", prev_kv=True))
+        assert (response.prev_kv.value, response.prev_kv.mod_revision) == (b"1", first.revision)
+        assert (await served.kv.get("a")).mod_revision == response.header.revision == 3
+        found = await served.etcd.Range(pb.RangeRequest(key=b"a"))
+        expected = pb.KeyValue(key=b"a", value=b"2", create_revision=2, mod_revision=3, version=2)
+        assert (list(found.kvs), found.count) == ([expected], 1)
+        assert found.header.member_id == served.node.core.manager.identity
+        assert found.header.cluster_id == served.node.etcd.keyspace().cluster_id != 0
+
+
+async def test_direct_and_task_paths_return_the_same_response(tmp_path):
+    async with serving(tmp_path) as served:
+        await served.kv.put("a", "1")
+        await served.kv.put("a", "2")
+        for options in ({}, {"revision": 2}, {"keys_only": True}, {"serializable": True}):
+            for key in (b"a", b"absent"):
+                direct = await served.etcd.Range(pb.RangeRequest(key=key, **options))
+                request = pb.RangeRequest(key=key, min_mod_revision=1, **options)
+                assert selection.has_filters(request)
+                assert await served.etcd.Range(request) == direct
+
+
+async def test_invalid_requests_fail_with_etcds_errors(tmp_path):
+    async with serving(tmp_path) as served:
+        etcd, too_many = served.etcd, [get(key=b"a")] * (TXN_OPERATIONS_MAX + 1)
+        await fill(served, 3)
+        await etcd.Compact(pb.CompactionRequest(revision=3))
+        for call, expected in (
+            (etcd.Put(pb.PutRequest()), errors.EMPTY_KEY),
+            (etcd.Range(pb.RangeRequest(range_end=b"z")), errors.EMPTY_KEY),
+            (etcd.Put(pb.PutRequest(key=b"\x00lock")), keyspace.RESERVED_KEY),
+            (etcd.Put(pb.PutRequest(key=b"a", lease=-5)), errors.LEASE_NOT_FOUND),
+            (etcd.Put(pb.PutRequest(key=b"a", ignore_value=True)), errors.KEY_NOT_FOUND),
+            (etcd.Put(pb.PutRequest(key=b"a", value=bytes(3 << 19))), errors.REQUEST_TOO_LARGE),
+            (etcd.Range(pb.RangeRequest(key=b"a", revision=2)), errors.COMPACTED),
+            (etcd.Range(pb.RangeRequest(**ALL, revision=9)), errors.FUTURE_REVISION),
+            (etcd.Range(pb.RangeRequest(key=b"a", sort_order=9)), errors.INVALID_SORT_OPTION),
+            (etcd.Txn(pb.TxnRequest(success=[put(b"a"), put(b"a")])), errors.DUPLICATE_KEY),
+            (etcd.Txn(pb.TxnRequest(failure=too_many)), errors.TOO_MANY_OPERATIONS),
+        ):
+            assert await failure(call) == as_reported(expected)
+        assert (await etcd.Range(pb.RangeRequest(**ALL))).header.revision == 4
+
+
+def test_malformed_request_is_rejected():
+    with pytest.raises(errors.EtcdError, match="not a valid PutRequest"):
+        context.parse(pb.PutRequest, b"\xff")
+
+
+async def test_range_joins_pages_and_counts_beyond_its_limit(tmp_path):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 21)
+        whole = await served.etcd.Range(pb.RangeRequest(**ALL))
+        assert (keys(whole), whole.count, whole.more) == (names, 21, False)
+        last = await served.etcd.Range(pb.RangeRequest(**ALL, limit=6, sort_order="DESCEND"))
+        assert (keys(last), last.count, last.more) == (names[:-7:-1], 21, True)
+        await served.kv.put(names[5], "newest")
+        request = pb.RangeRequest(**ALL, limit=1, sort_target="MOD", sort_order="DESCEND")
+        newest = await served.etcd.Range(request)
+        assert (keys(newest), newest.count, newest.more) == ([names[5]], 21, True)
+
+
+async def test_paging_counts_each_key_at_most_twice(tmp_path, monkeypatch):
+    counted, count = [], ranges._count
+
+    async def recording_count(*arguments):
+        counted.append(await count(*arguments))
+        return counted[-1]
+
+    monkeypatch.setattr(ranges, "_count", recording_count)
+    async with serving(tmp_path) as served:
+        names = await fill(served, 200)
+        for step in (5, 15):  # with three nodes, each one serves every third page
+            revision = (await served.kv.put("other", "")).revision
+            counted.clear()
+            for first in range(0, 200, step):
+                start = names[first - 1] + b"\x00" if first else b"k"
+                request = pb.RangeRequest(key=start, range_end=b"l", limit=5, revision=revision)
+                page = await served.etcd.Range(request)
+                assert (keys(page), page.count) == (names[first : first + 5], 200 - first)
+                await served.kv.put(b"k999", "")
+            await served.kv.delete(b"k999")
+            assert 195 <= sum(counted) <= 400
+
+
+async def test_large_ranges_wait_for_memory_and_all_complete(tmp_path, monkeypatch):
+    monkeypatch.setattr(ranges, "MEDIUM_BYTES", 2000)
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 20, bytes(200))
+        calls = [served.etcd.Range(pb.RangeRequest(**ALL)) for _ in range(40)]
+        assert [keys(response) for response in await asyncio.gather(*calls)] == [names] * 40
+
+
+async def test_range_above_the_memory_bound_names_the_remedy(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=4 << 20) as served:
+        for number in range(6):
+            await served.kv.put(f"k{number}", bytes(500_000))
+        status, message = await failure(served.etcd.Range(pb.RangeRequest(**ALL)))
+        assert status == "RESOURCE_EXHAUSTED"
+        assert "read the range in pages" in message
+        assert len((await served.etcd.Range(pb.RangeRequest(**ALL, limit=3))).kvs) == 3
+
+
+async def test_deleting_all_keys_has_no_size_limit_and_spares_locks(tmp_path):
+    async with serving(tmp_path, **SMALL_PAGES) as served, served.kv.lock("job"):
+        names = await fill(served, 21)
+        response = await served.etcd.DeleteRange(pb.DeleteRangeRequest(**ALL, prev_kv=True))
+        assert (response.deleted, [one.key for one in response.prev_kvs]) == (21, names)
+        assert (await served.etcd.Range(pb.RangeRequest(**ALL, count_only=True))).count == 0
+        assert await served.kv.lock("job").holder() is not None
+
+
+async def test_truncated_txn_read_sees_only_the_writes_before_it(tmp_path):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 10)
+        operations = [put(names[7], b"new"), delete(key=names[8]), get(**ALL), put(names[9], b"x")]
+        operations += [get(key=names[9]), get(**ALL, count_only=True), get(**ALL, revision=3)]
+        response = await served.etcd.Txn(pb.TxnRequest(success=operations))
+        _, _, middle, _, single, counted, past = (one.response_range for one in response.responses)
+        assert keys(middle) == [*names[:8], names[9]]
+        assert [one.value for one in middle.kvs[-2:]] == [b"new", b"v"]
+        assert ([one.value for one in single.kvs], counted.count) == ([b"x"], 9)
+        assert past.count == len(past.kvs) == 2
+
+
+async def test_txn_returns_values_that_exceed_one_page_together(tmp_path):
+    async with serving(tmp_path) as served:
+        names = await fill(served, 2, bytes(600_000))
+        operations = [get(key=name) for name in names]
+        assert not direct_calls._has_small_result(operations)
+        response = await served.etcd.Txn(pb.TxnRequest(success=operations))
+        sizes = [len(one.response_range.kvs[0].value) for one in response.responses]
+        assert sizes == [600_000] * 2
+
+
+async def test_several_partitions_need_a_tag(tmp_path):
+    async with serving(tmp_path, partitions=2) as served:
+        status, message = await failure(served.etcd.Put(pb.PutRequest(key=b"a")))
+        assert status == "FAILED_PRECONDITION"
+        assert "--etcd-tag" in message
+
+
+async def test_tag_confines_the_keyspace(tmp_path):
+    async with serving(tmp_path, partitions=3, etcd_tag="e") as served:
+        for outside in ("{e|", "{e}", "x{e}", "plain"):
+            await served.kv.put(outside, "")
+        await served.etcd.Txn(pb.TxnRequest(success=[put(b"a"), put(b"{b}"), put(b"\xff")]))
+        assert (await served.kv.get("{e}a")).value == b"v"
+        assert keys(await served.etcd.Range(pb.RangeRequest(**ALL))) == [b"a", b"{b}", b"\xff"]
+        assert (await served.etcd.DeleteRange(pb.DeleteRangeRequest(**ALL))).deleted == 3
+        assert await served.kv.count() == 4
+
+
+def test_tag_with_braces_is_rejected():
+    with pytest.raises(ConfigError, match="without braces"):
+        Config(etcd_tag="{e}")
+
+
+def test_every_kv_method_but_range_stream_is_served():
+    names = set(pb.DESCRIPTOR.services_by_name["KV"].methods_by_name)
+    assert names - set(kv.KvService(Config()).methods) == {"RangeStream"}
+    assert api.streaming_of("etcdserverpb.KV/RangeStream") == (False, True)

@@ -1,0 +1,53 @@
+"""etcd's Lease service on one node."""
+
+import asyncio
+
+from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.etcd import errors
+from kvorum_server.etcd.lease import TTL_SECONDS_MIN, UNKNOWN_TTL
+from tests.kit.local_etcd_api import failure, serving
+
+
+async def test_lease_is_shared_with_kvorums_clients(tmp_path):
+    async with serving(tmp_path, scan_page_keys_max=2, range_keys_max=2) as served:
+        etcd, names = served.etcd, [b"k%d" % number for number in range(7)]
+        for lease in range(1, 6):
+            await etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600, ID=lease))
+        await asyncio.gather(*(served.kv.put(name, "", lease=3) for name in names))
+        info = await etcd.LeaseTimeToLive(pb.LeaseTimeToLiveRequest(ID=3, keys=True))
+        assert (info.keys, info.grantedTTL, 500 < info.TTL <= 600) == (names, 600, True)
+        await etcd.LeaseRevoke(pb.LeaseRevokeRequest(ID=3))
+        assert await served.kv.count() == 0
+        assert (await etcd.LeaseTimeToLive(pb.LeaseTimeToLiveRequest(ID=3))).TTL == UNKNOWN_TTL
+        listed = await etcd.LeaseLeases(pb.LeaseLeasesRequest())
+        assert [one.ID for one in listed.leases] == [1, 2, 4, 5]
+
+
+async def test_grant_raises_a_short_ttl_and_rejects_invalid_requests(tmp_path):
+    async with serving(tmp_path) as served:
+        grant = served.etcd.LeaseGrant
+        assert (await grant(pb.LeaseGrantRequest(TTL=-1))).TTL == TTL_SECONDS_MIN
+        await grant(pb.LeaseGrantRequest(TTL=600, ID=7))
+        for call, expected in (
+            (grant(pb.LeaseGrantRequest(TTL=600, ID=7)), errors.LEASE_EXISTS),
+            (grant(pb.LeaseGrantRequest(TTL=2**63 - 1)), errors.LEASE_TTL_TOO_LARGE),
+            (served.etcd.LeaseRevoke(pb.LeaseRevokeRequest(ID=-8)), errors.LEASE_NOT_FOUND),
+        ):
+            assert await failure(call) == (expected.status.name, expected.message)
+
+
+async def test_keep_alive_responds_to_every_renewal_in_order(tmp_path):
+    async with serving(tmp_path, lease_keep_alives_max=4) as served:
+        await served.etcd.LeaseGrant(pb.LeaseGrantRequest(TTL=600, ID=7))
+        leases = [7, 8, -1] * 20
+        call = served.etcd.LeaseKeepAlive(pb.LeaseKeepAliveRequest(ID=one) for one in leases)
+        assert [(one.ID, one.TTL) async for one in call] == [(7, 600), (8, 0), (-1, 0)] * 20
+
+
+async def test_keep_alive_ends_when_the_node_stops(tmp_path):
+    async with serving(tmp_path) as served:
+        call = served.etcd.LeaseKeepAlive()
+        await call.write(pb.LeaseKeepAliveRequest(ID=7))
+        await call.read()
+        served.node.gateway.begin_shutdown()
+        assert await failure(call.read()) == ("UNAVAILABLE", errors.STOPPED.message)
