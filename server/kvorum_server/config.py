@@ -193,10 +193,18 @@ class Config:
 
     # Requests
     key_bytes_max: int = _option(8 * KIB, "Maximum size of a key.", 1)
-    value_bytes_max: int = _option(1 * MIB, "Maximum size of a value.", 1)
+    value_bytes_max: int = _option(
+        1536 * KIB, "Maximum size of a value, and of a request to etcd's API.", 1
+    )
     request_bytes_max: int = _option(2 * MIB, "Maximum size of a single request.", 1)
-    transaction_operations_max: int = _option(128, "Maximum operations and compares in one txn.", 1)
-    transaction_depth_max: int = _option(4, "Maximum nesting depth of a txn.", 1)
+    transaction_operations_max: int = _option(
+        128,
+        "Maximum length of each list of a txn: compares, success and failure operations. A nested "
+        "txn may use what the longest list of its parent leaves. All lists together may hold eight "
+        "times this number.",
+        1,
+    )
+    transaction_depth_max: int = _option(32, "Maximum nesting depth of a txn.", 1)
     range_keys_max: int = _option(1000, "Maximum keys that one delete-range command may delete.", 1)
     scan_page_keys_max: int = _option(1000, "Maximum items in one page of a scan.", 1)
     scan_page_bytes_max: int = _option(1 * MIB, "Maximum size of one page of a scan.", 1)
@@ -291,7 +299,9 @@ class Config:
     # Leases
     lease_ttl_ms_min: int = _option(1000, "Minimum time to live of a lease or key.", 1)
     lease_ttl_ms_max: int = _option(
-        31_536_000_000, "Maximum time to live of a lease or key; the default is one year.", 1
+        9_000_000_000_000,
+        "Maximum time to live of a lease or key; the default is about 285 years.",
+        1,
     )
     leases_max: int = _option(
         100_000, "Maximum leases in a group; a key with its own time to live counts as one.", 1

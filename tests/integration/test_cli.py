@@ -161,10 +161,10 @@ def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path)
 
 
 def test_oversized_key_or_value_error_names_the_limit(kvorum: Shell, tmp_path: Path) -> None:
-    (tmp_path / "large").write_bytes(bytes(1_200_000))
+    (tmp_path / "large").write_bytes(bytes(1_600_000))
     line = kvorum("put", "large", "--file", str(tmp_path / "large"), code=5)
     assert line.startswith("kvorum: put 'large': ")
-    assert "1200000" in line
+    assert "1600000" in line
     assert "value_bytes_max" in line
     assert kvorum("put", "k" * 9000, "1", code=5).startswith("kvorum: put (a key of 9000 bytes): ")
 

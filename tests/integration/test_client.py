@@ -141,7 +141,7 @@ async def test_limit_errors_name_the_limit(kv: AsyncClient) -> None:
     with pytest.raises(LimitExceeded, match="key_bytes_max"):
         await kv.put("k" * 9000, "v")
     with pytest.raises(LimitExceeded, match="value_bytes_max"):
-        await kv.put("k", b"v" * (3 << 19))
+        await kv.put("k", b"v" * ((3 << 19) + 1))
     with pytest.raises(LimitExceeded, match="the request size limit is"):
         await kv.put("k", b"v" * (3 << 20))
 

@@ -89,7 +89,7 @@ async def test_deeply_nested_txn_is_rejected_without_affecting_other_calls(
     kv: AsyncClient,
 ) -> None:
     await kv.put("small", "1")
-    for depth, message in ((5, "transaction_depth_max"), (32, "deep"), (5000, "deep")):
+    for depth, message in ((32, "deep"), (5000, "deep")):
         operation: Operation = Put("deep", "1")
         for _ in range(depth):
             operation = Txn(then=[operation])
@@ -99,6 +99,18 @@ async def test_deeply_nested_txn_is_rejected_without_affecting_other_calls(
         assert type(refused) is LimitExceeded
         assert message in str(refused)
         assert type(put) is PutResult
+
+
+async def test_txn_at_the_default_limits_is_applied(kv: AsyncClient) -> None:
+    value = b"v" * (3 * MIB // 2)
+    operation: Operation = Put("deepest", value)
+    for _ in range(31):
+        operation = Txn(then=[operation])
+    await kv.txn(then=[operation])
+    assert (await kv.get("deepest")).value == value
+    puts = [Put(f"wide/{number}", "1") for number in range(128)]
+    await kv.txn(when=[kv.version("deepest") == 1] * 128, then=puts, otherwise=puts)
+    assert await kv.count(prefix="wide/") == 128
 
 
 async def test_txn_operation_limit_error_suggests_a_transaction(

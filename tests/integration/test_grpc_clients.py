@@ -17,7 +17,7 @@ from tests.kit.cluster import Cluster, NodeProcess, eventually
 
 pytestmark = pytest.mark.slow
 
-VALUE_BYTES_MAX = 1 << 20
+VALUE_BYTES_MAX = 1536 << 10
 
 
 @pytest.fixture(scope="module", params=["grpcio", "grpcurl", "grpc-js"])
@@ -132,7 +132,7 @@ def test_large_messages_pass_in_both_directions(store: Store) -> None:
     scan = store.call(api.ScanRequest())
     assert scan.status == "OK"
     assert [item.value for message in scan.messages for item in message.items] == values
-    for size in (VALUE_BYTES_MAX + 1, 12 * VALUE_BYTES_MAX):
+    for size in (VALUE_BYTES_MAX + 1, 12 << 20):
         too_large = api.PutRequest(key=b"k", value=bytes(size))
         assert store.error(too_large) == ("INVALID_ARGUMENT", "LIMIT_EXCEEDED")
 

@@ -61,6 +61,19 @@ except kvorum.Unauthenticated:
     print(kvorum.__version__, *names, file.tell() > 1000, flush=True)
 """
 
+OLD_CLIENT_AT_LIMITS = """
+from kvorum import Put, Txn
+value = b"v" * (1536 << 10)
+watch = kv.watch("large", from_revision=kv.put("large", value).revision, previous=True)
+operation = Put("large", value, ttl=9_000_000_000)
+for _ in range(31):
+    operation = Txn(then=[operation])
+kv.txn(then=[operation])
+assert next(watch).item.value == next(watch).previous.value == kv.get("large").value == value
+puts = [Put(f"wide/{number}", "1") for number in range(128)]
+print(len(kv.txn(then=puts, otherwise=puts).results), flush=True)
+"""
+
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
 def release(request: pytest.FixtureRequest) -> Release:
@@ -136,6 +149,26 @@ async def test_bootstrap_with_an_old_initial_node_uses_a_level_that_it_supports(
         # The first node writes the bootstrap record, and an old one knows only level 1.
         await wait_for_level(cluster, release.level if old_node else 1)
         await lead_once(cluster, cluster.nodes[old_node])
+        await check_replicas_agree(cluster)
+    finally:
+        cluster.end()
+
+
+async def test_old_follower_and_client_accept_writes_at_the_current_limits(
+    old: Path, tmp_path: Path
+) -> None:
+    cluster = Cluster(tmp_path)
+    follower = cluster.nodes[2]
+    try:
+        for node in cluster.nodes[:2]:
+            node.start("--initial-level", "1")
+        follower.modules = old
+        follower.start()
+        await cluster.ready()
+        async with cluster.client() as kv:
+            await kv.transfer_leadership(1, "n1")
+        with Program(cluster, OLD_CLIENT_AT_LIMITS, modules=old) as program:
+            assert await program.line() == "128"
         await check_replicas_agree(cluster)
     finally:
         cluster.end()

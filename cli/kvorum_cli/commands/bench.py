@@ -45,7 +45,7 @@ BAR_WIDTH = 24
 )
 @click.option(
     "--value-size",
-    type=Number(0, 1 << 20),
+    type=Number(0, 1536 << 10),
     default=256,
     show_default=True,
     metavar="BYTES",

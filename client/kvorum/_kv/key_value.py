@@ -333,8 +333,8 @@ class KeyValue:
         """Evaluate conditions and run one of two lists of operations, in one atomic step.
 
         All keys must be in one partition; give them a common `{tag}`. Use `transaction` for keys in
-        several partitions or for more than 128 operations. If an operation fails, its error is
-        raised and no operation is applied.
+        several partitions or for more than 128 entries in one list. If an operation fails, its
+        error is raised and no operation is applied.
 
         The results share a limit of 1 MiB and 1000 items. A `Scan` that reaches it sets `more`. A
         `Get` that exceeds it raises `LimitExceeded`; below feature level 5 the client reads that

@@ -31,7 +31,7 @@ from kvorum._types import Bytes
 from kvorum_proto.command_pb2 import CommandBatch
 
 PARTIES_MAX = 64
-"""One txn admits all parties with a compare and a put for each, and may have 128 operations."""
+"""One txn admits all parties with a compare and a put for each. Nodes of 0.2.0 allow 128 in sum."""
 
 
 class Barrier:

@@ -26,7 +26,7 @@ from kvorum_server.transport.http2.task_call import TaskCall
 MESSAGE_BYTES = 256 << 10
 """A streamed message is sent when it reaches this size.
 
-Even with one more item of 1 MiB, it stays below the 4 MiB that most clients accept.
+Even with one more item of 1.5 MiB, it stays below the 4 MiB that most clients accept.
 """
 PAGE_BYTES = 1 << 20
 PAGES_PER_CONNECTION = 8

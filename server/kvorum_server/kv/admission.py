@@ -40,6 +40,9 @@ RESERVED = b"\x00"
 
 TRANSACTION_NUMBER_BYTES = 16
 
+TXN_TOTAL_FACTOR = 8
+"""A txn with all its nested txns may hold this multiple of ``transaction_operations_max``."""
+
 
 class Admission:
     """Validates client commands against a node's limits before they are appended to the log.
@@ -48,9 +51,8 @@ class Admission:
     library recipes (locks, queues...); otherwise they belong to the system. A *range* may start
     anywhere, so that it can cover the whole key space.
 
-    The rule against duplicate writes is etcd's. Among the operations of one txn branch, including
-    both branches of nested txns, no key may be put twice, or both put and deleted. An increment
-    counts as a put.
+    Among the operations of one txn branch, including both branches of nested txns, no key may be
+    put twice, or both put and deleted. An increment counts as a put.
 
     With several partitions, a key whose token belongs to another partition is rejected. Keys never
     move between partitions, so apply need not check again. A range may span partitions; each
@@ -171,27 +173,34 @@ class Admission:
 
     def _txn(self, txn: Txn) -> None:
         self._request(txn.ByteSize())
-        self._count(txn, 0, depth=1)
+        self._count(txn, 0, used=0, depth=1)
         _written(txn.success)
         _written(txn.failure)
 
-    def _count(self, txn: Txn, count: int, *, depth: int) -> int:
-        """Validate `txn` recursively. Return `count` plus its number of operations and compares."""
-        config = self._config
-        _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")
-        count += len(txn.compares) + len(txn.success) + len(txn.failure)
+    def _count(self, txn: Txn, count: int, *, used: int, depth: int) -> int:
+        """Validate `txn` recursively. Return `count` plus its number of operations and compares.
+        `used` is the sum of the lengths of the longest list of each enclosing txn.
+        """
+        limit = self._config.transaction_operations_max
         _at_most(
-            config.transaction_operations_max,
-            "transaction_operations_max",
+            self._config.transaction_depth_max, "transaction_depth_max", depth, "nested levels"
+        )
+        lengths = len(txn.compares), len(txn.success), len(txn.failure)
+        used, count = used + max(lengths), count + sum(lengths)
+        _at_most(limit, "transaction_operations_max", used, "operations or compares")
+        # Without a total, sibling txns could multiply to a command that stalls the node.
+        _at_most(
+            TXN_TOTAL_FACTOR * limit,
+            f"{TXN_TOTAL_FACTOR} times transaction_operations_max",
             count,
-            "operations and compares",
+            "operations and compares in all nested txns",
         )
         for compare in txn.compares:
             self._compare(compare)
         for branch in (txn.success, txn.failure):
             for operation in branch:
                 if operation.HasField("txn"):
-                    count = self._count(operation.txn, count, depth=depth + 1)
+                    count = self._count(operation.txn, count, used=used, depth=depth + 1)
                 else:
                     self._operation(operation)
         return count
@@ -394,9 +403,12 @@ def _written(branch: Iterable[Operation]) -> tuple[set[_Keys], _Ranges]:
             continue
         keys_then, ranges_then = _written(operation.txn.success)
         keys_else, ranges_else = _written(operation.txn.failure)
+        ranges = ranges_then + ranges_else
+        if any(_overlaps(start, end, keys) for start, end in ranges for keys in put):
+            raise _invalid("the transaction writes a key twice")
         for keys in keys_then | keys_else:
             _add(put, keys, deleted)
-        deleted += ranges_then + ranges_else
+        deleted += ranges
     for operation in branch:
         if operation.HasField("put"):
             _add(put, _keys_of(operation.put), deleted)

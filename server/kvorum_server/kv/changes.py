@@ -102,12 +102,12 @@ class Changes:
             yield from events(row)
 
     def before(self, change: Change) -> bytes | None:
-        """Return the version that `change` replaced or deleted, or None if there was none."""
+        """Return the version that the key of `change` had before that revision, if any."""
         position, key, _, superseded = change
         if not superseded:
             return None
-        assert superseded < position[0], "a revision changed a key twice"
         recent = self._versions.replaced.get((escape(key), position[0]))
-        if recent is not None:
+        # Release 0.2.0 admitted txns that put a key and then deleted it in the same revision.
+        if recent is not None and mod_revision(recent) < position[0]:
             return recent
         return self._history.version_at(self._engine, key, position[0] - 1)

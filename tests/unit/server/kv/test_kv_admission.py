@@ -141,10 +141,23 @@ def test_an_unknown_relation_is_malformed() -> None:
     assert code(Submission(txn=Txn(compares=[compare]))) == MALFORMED
 
 
-def test_operations_are_counted_over_all_nested_branches() -> None:
-    branches = Txn(success=[put(b"a"), put(b"b")], failure=[put(b"c"), put(b"d")])
-    assert code(txn(Operation(txn=branches), put(b"e"))) is None
-    assert code(txn(Operation(txn=branches), put(b"e"), put(b"f"))) == LIMIT
+def test_nested_txn_may_use_what_the_longest_list_of_its_parent_leaves() -> None:
+    puts = [put(b"a"), put(b"b"), put(b"c"), put(b"d")]
+    nested = Operation(txn=Txn(success=puts, failure=puts))
+    assert code(txn(nested, put(b"e"))) is None
+    assert code(txn(nested, put(b"e"), put(b"f"))) == LIMIT
+    assert code(Submission(txn=Txn(success=[nested], failure=puts[:3]))) == LIMIT
+
+
+def test_operations_of_all_nested_txns_are_limited_in_total() -> None:
+    read = Operation(range=Range(key=b"a"))
+    siblings = [Operation(txn=Txn(success=[read] * 63))] * 16
+    admission = Admission(Config())
+    assert admission.admit(txn(*siblings)) is None
+    assert admission.admit(txn(*siblings, read)).message == (
+        "1025 operations and compares in all nested txns exceed 8 times "
+        "transaction_operations_max (1024)"
+    )
 
 
 def test_transactions_nest_as_deep_as_the_limit() -> None:
@@ -164,6 +177,10 @@ def test_transactions_nest_as_deep_as_the_limit() -> None:
         [Operation(txn=Txn(failure=[put(b"a")])), put(b"a")],
         [Operation(txn=Txn(success=[put(b"a")])), Operation(txn=Txn(failure=[put(b"a")]))],
         [Operation(txn=Txn(success=[Operation(delete=Delete(key=b"a"))])), put(b"a")],
+        [
+            Operation(txn=Txn(success=[put(b"a")])),
+            Operation(txn=Txn(failure=[Operation(delete=Delete(key=b"a"))])),
+        ],
     ],
 )
 def test_no_key_is_written_twice_on_any_path(operations: list[Operation]) -> None:
@@ -192,6 +209,11 @@ def test_sequential_put_conflicts_with_any_key_it_may_write(
     config = Config()
     error = Admission(config).admit(txn(SEQUENTIAL, other))
     assert (None if error is None else error.code) == expected
+
+
+def test_exclusive_branches_may_put_and_delete_one_key() -> None:
+    either = Txn(success=[put(b"a")], failure=[Operation(delete=Delete(key=b"a"))])
+    assert code(txn(Operation(txn=either))) is None
 
 
 def test_deleting_key_twice_is_allowed() -> None:
