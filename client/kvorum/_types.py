@@ -672,6 +672,8 @@ class NodeStatus:
     auth_enabled: bool = False
     administrators: int = 0
     """The number of users with the capability `users`."""
+    etcd_tag: str | None = None
+    """The node's option `etcd_tag`, or None if its release does not serve etcd's API."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
         *(problem for node in nodes for problem in _of_node(node)),
         *(problem for node in nodes for problem in _of_certificates(node, now)),
         *_of_security(nodes),
+        *_of_etcd_tags(nodes),
         *_of_clocks(nodes),
         *_of_backups(cluster, now),
     )
@@ -130,6 +131,17 @@ def _of_security(nodes: list[NodeStatus]) -> Iterator[Problem]:
             "the cluster has a single administrator; if that user's credentials are lost, a node "
             "must be stopped to regain access",
             "give a second user a role with the capability 'users'",
+        )
+
+
+def _of_etcd_tags(nodes: list[NodeStatus]) -> Iterator[Problem]:
+    tags = {node.name: node.etcd_tag for node in nodes if node.etcd_tag is not None}
+    if len(set(tags.values())) > 1:
+        listed = ", ".join(f"{name} has {tag!r}" for name, tag in tags.items())
+        yield Problem(
+            "critical",
+            f"etcd's clients see different keys on each node, because etcd_tag differs: {listed}",
+            "restart the nodes with the same etcd_tag",
         )
 
 

@@ -140,6 +140,7 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         ca_begins=message.ca_begins,
         certificate_serial=message.certificate_serial,
         accepts_plaintext=message.accepts_plaintext,
+        etcd_tag=message.etcd_tag if message.HasField("etcd_tag") else None,
         auth_enabled=message.auth_enabled,
         administrators=message.administrators,
     )

@@ -92,6 +92,7 @@ def _add_security(status: StatusResponse, node: "Node") -> None:
     status.certificate_begins, status.certificate_ends = validity.begins, validity.ends
     status.ca_begins, status.ca_ends = validity.ca_begins, validity.ca_ends
     status.accepts_plaintext = node.config.accepts_plaintext
+    status.etcd_tag = node.config.etcd_tag
     if catalog is not None:
         status.auth_enabled = catalog.accounts.enabled
         status.administrators = catalog.accounts.administrators

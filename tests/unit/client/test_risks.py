@@ -109,3 +109,9 @@ def test_backup_age_is_that_of_oldest_partition_backup() -> None:
         )
         == []
     )
+
+
+def test_different_etcd_tags_are_reported_unless_the_release_has_none() -> None:
+    assert messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag="a"), healthy(3)) == []
+    (found,) = messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag=""))
+    assert "n1 has 'a', n2 has ''" in found

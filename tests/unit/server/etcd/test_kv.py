@@ -194,6 +194,7 @@ async def test_tag_confines_the_keyspace(tmp_path):
         assert keys(await served.etcd.Range(pb.RangeRequest(**ALL))) == [b"a", b"{b}", b"\xff"]
         assert (await served.etcd.DeleteRange(pb.DeleteRangeRequest(**ALL))).deleted == 3
         assert await served.kv.count() == 4
+        assert (await served.kv.cluster_status()).nodes[0].etcd_tag == "e"
 
 
 def test_tag_with_braces_is_rejected():
