@@ -56,9 +56,8 @@ class Blocking(Generic[A_co]):
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
-    """Return the async object inside the blocking wrapper `given`.
-
-    If `given` is not a wrapper, return it unchanged.
+    """Return the asyncio SDK object that `given` wraps, such as the `Lock` of a `BlockingLock`. If
+    `given` is not a blocking wrapper, return it unchanged.
     """
     return given._original if isinstance(given, Blocking) else given
 
@@ -72,7 +71,8 @@ Twin = Callable[[B, LoopThread], W]
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
-    """Create a wrapper method with the name, signature and docstring of the async `method`.
+    """Return a method for a blocking wrapper class, such as `BlockingLock`. The new method has the
+    name, signature and docstring of `method`, which belongs to the wrapped asyncio class.
 
     The wrapper binds its arguments to `method` and passes the bound call to `run`, which executes
     it. Callable arguments are wrapped so that they run in the calling thread.
@@ -241,9 +241,9 @@ _begun = threading.local()
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
-    """Return `__aexit__` arguments that report a `CancelledError`.
-
-    They are used if a signal interrupted the `__enter__` or `__exit__` of a blocking wrapper.
+    """Return the `(type, exception, traceback)` arguments with which to call `__aexit__` after a
+    signal has interrupted a blocking `__enter__` or `__exit__`. The exception is a
+    `CancelledError`.
     """
     error = asyncio.CancelledError("interrupted by a signal")
     return type(error), error, None

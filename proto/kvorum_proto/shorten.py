@@ -11,7 +11,8 @@ _LONG_WORD = re.compile(r"(\S{60})\S{200,}(\S{20})")
 
 
 def shorten(message: str) -> str:
-    """Return `message` with the middle of overlong words, or of the whole text, cut out.
+    """Shorten `message` by replacing the middle of each very long word with "...". If the whole
+    message is too long, replace its middle in the same way.
 
     >>> shorten("key 'a' not found")
     "key 'a' not found"

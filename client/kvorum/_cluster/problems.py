@@ -86,7 +86,9 @@ def _of_members(cluster: ClusterStatus) -> Iterator[Problem]:
 
 
 def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
-    """Describe how long `member` has been unreachable; empty if under two minutes."""
+    """Return a phrase such as " for 3 hours" that states how long the node `member` has been
+    unreachable. Return "" if that is less than two minutes.
+    """
     seconds = min(
         (one.silent_seconds for node in nodes for one in node.members if one.name == member.name),
         default=0.0,
@@ -148,7 +150,8 @@ def _leaderless(state: Voters, groups: Sequence[int]) -> Problem:
 
 
 def _responding(names: Sequence[str]) -> str:
-    """Return a phrase for a message that lists the responding nodes, `names`.
+    """Return a phrase such as "only n1 and n2 respond". `names` are the names of the nodes that
+    respond.
 
     >>> _responding([]), _responding(["n1"]), _responding(["n1", "n2"])
     ('none responds', 'only n1 responds', 'only n1 and n2 respond')

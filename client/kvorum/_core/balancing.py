@@ -57,9 +57,11 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Distribute the requests in the queue `route` among the healthy replicas. Yield the
-        connection to each chosen replica. Before each yield, set `route.share` to the number of
-        requests to send on it.
+        """Load balance the queued reads of one Raft group across its healthy replicas, and yield
+        the connection to each chosen replica.
+
+        `route` is the queue. Before each yield, `route.share` is set to the number of requests to
+        send on that connection.
 
         Stops when the route is empty or no replica is healthy.
         """
@@ -79,9 +81,11 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Split the reads in the queue `route` among the connections `targets`. Yield each
-        connection, least loaded first. Before each yield, set `route.share` to the number of reads
-        to send on it.
+        """Spread queued reads over the connections `targets` so that their loads become even. Yield
+        each connection, least loaded first.
+
+        `route` is the queue. Before each yield, `route.share` is set to the number of reads to send
+        on that connection.
 
         Ties follow the round-robin order of `links`, the connections to all replicas.
         """
@@ -133,9 +137,8 @@ def _probe(route: Route, link: Link, now: float) -> bool:
 
 
 def fair_share(count: int, loads: Sequence[int]) -> int:
-    """Return how many of `count` new requests to send to the least loaded node.
-
-    The result makes the loads of the nodes as even as possible.
+    """Return how many of `count` new requests the least loaded node should get, so that the loads
+    of all nodes become as even as possible.
 
     `loads` lists the loads of all nodes in ascending order.
 

@@ -118,9 +118,8 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this request that is marked as already complete.
-
-        A connection tracks the copy instead of the original in order to discard a late response.
+        """Return a copy of this request whose future is already done. A connection tracks the copy
+        in place of the original, so that a late response is discarded.
         """
         settled = copy(self)
         settled.promise = Outcome()
@@ -152,7 +151,8 @@ class QueryCall(Call):
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """Prepare to retry a read that was rejected because a transaction had locked its keys.
+        """Prepare this read for a retry after a node rejected it because a transaction had locked
+        its keys. `error` is the rejection.
 
         The retry carries the time at which the first attempt arrived, so that it does not wait for
         locks that were acquired later.
@@ -231,9 +231,9 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Remove the session id and sequence number from this write request.
-
-        The cluster uses them to detect retries. The write can then be resent in a new session.
+        """Remove the session id and sequence number from this write request, so that it can be
+        resent in a new client session. The cluster uses these two values to detect duplicate
+        writes.
 
         The command must not have reached the log.
         """
@@ -263,8 +263,9 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Create a request that opens a client session. `waiting` is the command that needs the
-    session; the request uses its group and its deadline.
+    """Return a request that opens a client session, which lets the cluster detect retried writes.
+    `waiting` is the write that needs the session. The new request has the same Raft group and
+    deadline.
     """
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
@@ -275,8 +276,9 @@ def session_opening(waiting: CommandCall) -> CommandCall:
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """Build a `ClientSession` from the response to `opening`, a completed `SessionOpen` request.
-    `principal` identifies the user that the session belongs to.
+    """Return the `ClientSession` that the cluster has just opened to detect retried writes.
+    `opening` is the completed request that asked for it. `principal` identifies the authenticated
+    user.
     """
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result

@@ -92,7 +92,8 @@ class Directory:
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove the endpoints that are idle and no longer needed. Return their connections.
+        """Remove the connections to obsolete node addresses, and return those connections. Keep any
+        that are still opening or have requests in flight.
 
         An endpoint is needed while it is configured, is a member or is listed in DNS. The caller
         must remove these links from its routes.
@@ -110,9 +111,9 @@ class Directory:
 
     @staticmethod
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
-        """Check that the handshake `hello` came from the member that owns the address of the
-        connection `link`. Return the reason to close the connection if another member sent it,
-        otherwise None.
+        """Detect that the connection `link` has reached a different cluster member than the one
+        that is registered at its address. If so, return an error message; otherwise return None.
+        `hello` is the handshake message in which the node identifies itself.
 
         This happens with outdated DNS records or after a member has moved. Keeping the stream would
         hide the member that the address belongs to.
@@ -199,7 +200,9 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Return the sort key of the connection `links[position]`; the lowest is tried first.
+            """Return a sort key that ranks a node as the destination for a Raft group's requests;
+            the lowest key is tried first. `position` is the node's index in the list of
+            connections.
 
             Recently unresponsive nodes sort last, because trying one may cost a timeout. Ties are
             broken in favor of nodes that have a replica of the Raft group.
@@ -248,7 +251,8 @@ class Directory:
             route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Direct the request queue `route` to `address`, which a node has reported as the leader.
+        """Follow a leader hint: send the requests in the queue `route` to `address`, which a node
+        has reported as the leader's address.
 
         Return True on success. Change nothing and return False if `address` is empty or unusable,
         or if the requests do not need the leader.
@@ -263,9 +267,8 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Send the reads in the queue `route` to the next usable replica, in round-robin order.
-        `link` is the connection that was used last. These reads allow stale data, so any replica
-        may serve them.
+        """Choose the next usable replica, in round-robin order, for reads that accept stale data.
+        `route` is the queue of those reads. `link` is the connection that they used last.
         """
         links = list(self._links.values())
         after = links.index(link) + 1

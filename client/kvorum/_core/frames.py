@@ -22,8 +22,11 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Remove a batch of requests from the queue `route`, and serialize them as one message for the
-    connection `link`. Return that message, or None if no request can be sent now.
+    """Build the next message to send to a node, and return its bytes. Return None if no request can
+    be sent now.
+
+    The message holds a batch of requests, which are removed from the queue `route`. `link` is the
+    connection to the node.
 
     `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
     or return False, in which case commands wait and queries overtake them.
@@ -51,7 +54,11 @@ def next_frame(
 
 
 class Packer:
-    """Merges frames for the same node. Concatenated protobuf messages parse as one message."""
+    """Combines serialized protobuf messages for the same node, so that they are sent as one
+    message.
+
+    This works because concatenated protobuf messages parse as one message.
+    """
 
     __slots__ = ("_frames",)
 
@@ -77,7 +84,9 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return `(link, data)` for each connection that still has buffered frames to send."""
+        """Return the buffered messages that have not been sent yet, as `(connection, bytes)`
+        pairs.
+        """
         return self._frames.items()
 
 

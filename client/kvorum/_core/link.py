@@ -159,18 +159,22 @@ class Link:
         return lost
 
     def disown(self, call: Request) -> None:
-        """Make this connection discard the response to `call` if one still arrives."""
+        """Stop waiting for the response to the request `call` on this connection. If the response
+        still arrives, it is discarded.
+        """
         for number, carried in self.in_flight.items():
             if carried is call:
                 self.in_flight[number] = call.settled_copy()
 
     def describe(self) -> str:
-        """Describe the address and its state, for an error message."""
+        """Return the node's address and the state of this connection, for use in an error message.
+        An example is "10.0.0.7:7400 does not answer".
+        """
         return f"{self.address} {self.condition()}"
 
     def condition(self) -> str:
-        """Return a short phrase for error messages that describes the state of this connection,
-        such as "connected" or "does not answer".
+        """Return the state of this connection as a short phrase, such as "connected" or "does not
+        answer". In error messages, the phrase follows the node's address.
         """
         match self.state:
             case LinkState.READY if self.suspect:

@@ -52,7 +52,9 @@ class Namespace:
     # --- Keys ---
 
     def key(self, key: bytes) -> bytes:
-        """Add the prefix to `key`. An empty key stays empty, so that the cluster rejects it."""
+        """Return `key` with the client's namespace prefix prepended. Keys in the reserved key space
+        are returned unchanged. So is an empty key, so that the cluster rejects it.
+        """
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
@@ -192,7 +194,9 @@ class Namespace:
         return result
 
     def event(self, event: WatchEvent) -> WatchEvent:
-        """Strip the prefix from the keys in `event`, in place."""
+        """Remove the client's namespace prefix from the keys in the watch event `event`, in place.
+        Return the event.
+        """
         self._strip_items([event.item])
         if event.HasField("previous"):
             self._strip_items([event.previous])

@@ -98,7 +98,7 @@ class Resolution:
         return found
 
     def describe(self) -> list[str]:
-        """Describe each name whose lookup has failed."""
+        """Return one error message for each DNS name whose lookup has failed."""
         return [
             f"{name} {known.error_text}" for name, known in self._names.items() if known.error_text
         ]

@@ -169,7 +169,12 @@ def _membership(result: wire.Result) -> Membership:
 def _group_members(
     placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str]
 ) -> GroupMembers:
-    """Return the members that a group should have, and whether it already has them."""
+    """Return a Raft group's intended voters and learners, and whether its current configuration
+    matches them.
+
+    `placement` is the intended configuration, and `report` is the current one, if known. `names`
+    maps member IDs to node names.
+    """
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}
     if report is None:
@@ -258,7 +263,7 @@ SESSION_CLOSE: Decoder[None] = Decoder("session_close", lambda result: None)
 
 
 def deleted_range(message: wire.DeleteRangeResult) -> DeleteRangeResult:
-    """Convert the result of one `delete_range` command."""
+    """Convert the protobuf response to a `delete_range` request to a `DeleteRangeResult`."""
     return DeleteRangeResult(
         message.revision, message.deleted, tuple(map(item_of, message.previous))
     )

@@ -60,7 +60,7 @@ class ClientSession:
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:
-        """Return whether new writes may use this client session, because it cannot expire soon.
+        """Return whether this client session is far enough from expiry to be used for new writes.
 
         A retried write always keeps its original session.
 
@@ -87,7 +87,9 @@ class ClientSession:
         return sequence
 
     def finish(self, sequence: int) -> None:
-        """Record that the client no longer waits for the command with this sequence number."""
+        """Record that the client has finished with the write numbered `sequence` in this session,
+        and will not retry it.
+        """
         assert 0 < sequence < self._next, "a sequence that was never taken"
         self._waiting.discard(sequence)
 

@@ -209,8 +209,9 @@ class NodeFeeds:
         self.feeds[feed.number] = self.created[feed.number] = feed
 
     def release(self, feed: Feed) -> None:
-        """Cancel the watch subscription `feed` on this node. The subscription keeps its last
-        revision, so that it can resume from there.
+        """Stop receiving the events of the watch subscription `feed` from this node. The
+        subscription remembers its last revision, so that it can be resumed later without losing
+        events.
         """
         assert feed.carrier is self, "the feed is elsewhere"
         self.apply_progress(feed)
@@ -220,10 +221,9 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance the revision from which the watch subscription `feed` would resume.
-
-        The new revision comes from the node's latest progress notification, which reports that all
-        events up to a revision were sent.
+        """Apply this node's latest progress notification to the watch subscription `feed`. The
+        notification reports that all events up to some revision were sent, so the subscription can
+        resume after that revision.
 
         A notification covers only the feeds that the node knew when sending it; the request for a
         newer feed may have been in flight. This runs lazily, so a notification has constant cost
@@ -235,8 +235,9 @@ class NodeFeeds:
             feed.advance(notification.revision)
 
     def record_progress(self, notification: WatchProgress) -> None:
-        """Record up to which revision this node has sent the watch events of a group. Wake the
-        tasks that wait for such a notification.
+        """Store a watch progress notification from this node, and wake the tasks that wait for one.
+        The notification reports that the node has sent all events of one Raft group up to some
+        revision.
 
         The revision can decrease after a new watch has started at an old revision.
         """

@@ -113,7 +113,9 @@ class Connector:
 
 
 class _OtherHost(StreamBroken):
-    """The certificate does not match the server name."""
+    """A TLS connection failed because the server's certificate is not valid for the expected host
+    name.
+    """
 
 
 def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:

@@ -61,7 +61,9 @@ class LoopCall(Generic[T]):
         self._is_abandoned = False
 
     def begin(self) -> None:
-        """Start the coroutine of this blocking client call in the event loop. Idempotent."""
+        """Start an asyncio task that runs this call's coroutine. Do nothing if the task has already
+        started or the call was cancelled.
+        """
         if self._task is None and not self._is_abandoned:
             self._context.run(_present.set, self)
             self._task = self._start(self._work, self._end)
@@ -111,11 +113,12 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Run one callback from the queue that `delegate` fills. If the queue is empty, wait
-        briefly for a callback.
+        """Run one callback that the event loop's thread has queued for the application's thread. If
+        there is none, wait briefly for one.
 
-        Called by the thread that waits for the coroutine. Also returns on a timeout or when the
-        coroutine finishes, so the caller must check the state of the call.
+        `delegate` queues these callbacks. This method is called by the thread that waits for the
+        coroutine. It also returns on a timeout or when the coroutine finishes, so the caller must
+        check the state of the call.
         """
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
@@ -134,7 +137,9 @@ class LoopCall(Generic[T]):
             self._callbacks.get(timeout=WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
-        """Queue `callback` to run in the application thread that is blocked on this call."""
+        """Queue `callback` so that it runs in the application's thread instead of the event loop's
+        thread. The application's thread runs it while waiting for this blocking call to return.
+        """
         self._callbacks.put(callback)
 
     def answer(self) -> T:

@@ -55,8 +55,8 @@ class Core(Protocol[Frame_contra]):
     """
 
     def flush(self, now: float) -> Iterable[tuple[Link, bytes]]:
-        """Return the encoded messages that are ready to be sent, each with the connection to send
-        it on.
+        """Return the serialized messages that are ready to be sent to nodes, as `(connection,
+        bytes)` pairs.
         """
         ...
 

@@ -125,7 +125,9 @@ class LeaseKeeper:
         self._set_timer()
 
     def _set_timer(self) -> None:
-        """Schedule the single timer for all leases. Waking up early is harmless."""
+        """Set the event loop timer that triggers the next renewal or expiry check. All leases of
+        the client share this timer. It is harmless if the timer fires early.
+        """
         wake_at = self._renewals.wake_at
         if self._timer is not None:
             if self._timer_at <= wake_at:

@@ -42,5 +42,7 @@ class ReentryCheck:
         self._is_taken = error is None
 
     def leave(self) -> None:
-        """Mark the `async with` block as finished, so that the object can be entered again."""
+        """Record that the `async with` block of a lock, lease or similar object has exited, so that
+        the object can be used in another `async with` statement.
+        """
         self._is_taken = False

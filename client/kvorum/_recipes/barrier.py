@@ -205,8 +205,11 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Let the waiting clients pass the barrier, by marking their keys in one txn. `parties`
-        lists those keys. The mark is the fencing token of `contender`, this client's own entry.
+        """Release the clients that wait at this barrier, by writing a non-empty value to each of
+        their keys in one txn.
+
+        `parties` lists those keys. The value is the fencing token of `contender`, this client's own
+        entry.
 
         No other party does this, so the write is retried until it gets a response. It is
         idempotent.
@@ -257,12 +260,12 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the clients that may now pass the barrier. Return an empty list if too few
-    clients are waiting, or if this client is not the one that completed the required number.
+    """Return the keys of the clients to release from a barrier, if this client is the last of the
+    `parties` clients that must arrive. Otherwise return an empty list.
 
-    `parties` is that number, `state` has the barrier's keys, and `own` is this client's key.
-
-    The set consists of the oldest keys with an empty value. Its newest key completes it.
+    `state` has the barrier's keys, and `own` is this client's key. The clients to release are those
+    with the oldest keys that have an empty value. The newest of these keys counts as the last to
+    arrive.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

@@ -15,7 +15,8 @@ from kvorum._types import Bytes, Item
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """A lock that is held `depth` times by the task or thread `owner`.
+    """The record of one acquisition of a distributed lock. `owner` is the task or thread that holds
+    the lock. `depth` counts how many times the owner has entered it, for reentrant locks.
 
     `local_lock` serializes the tasks that share the `Lock` object that acquired it.
     """

@@ -85,7 +85,8 @@ async def mirrored(
 
 
 def _watch(client: RecipeClient, start: bytes, end: bytes, **options: Any) -> Watch:
-    """Create a watch that, when idle, checks whether its node lags behind the leader.
+    """Create a watch on the key range `[start, end)`. While no events arrive, the watch
+    periodically checks that the node that serves it is not lagging behind the Raft leader.
 
     A lagging node would otherwise delay a client that waits for a lock or job.
     """

@@ -22,8 +22,10 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Try to lock the keys that a transaction has read, so that other clients cannot write them
-    during the `async with` block. `parts` has the transaction's reads and writes for each group.
+    """Try to lock the keys that a transaction has read, before its commit begins. Other clients
+    cannot write the locked keys during the `async with` block.
+
+    `parts` has the transaction's reads and writes for each Raft group.
 
     Yields a function that releases the locks early.
     """
@@ -48,10 +50,10 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request to lock the keys that a transaction has read in one Raft group. The request
-    does not check the keys' revisions. `part` has the transaction's operations in that group.
+    """Return a request that locks the keys that a transaction has read in one Raft group, even if
+    their values have changed since. `part` has the transaction's operations in that group.
 
-    Locking then succeeds even if the values have changed. The key counts of its ranges are still
+    The request does not check the keys' revisions. The key counts of its ranges are still
     validated.
     """
     unvalidated = TransactionPart()

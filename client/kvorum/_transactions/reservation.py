@@ -42,8 +42,10 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether this reservation was made for exactly the keys that a transaction now
-        reads. Return False if the transaction reads no key.
+        """Return whether a transaction has read exactly the same keys as when this key reservation
+        was made for it. Return False if it has read no keys.
+
+        A reservation makes competing transactions wait, so that a retry can commit.
 
         `parts` has the transaction's reads and writes for each group. The writes are ignored.
         """
@@ -143,8 +145,10 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
-    """Return a copy of `parts`, a transaction's reads and writes for each group, that has only the
-    keys and ranges, without values or revisions. The groups are in ascending order.
+    """Return a copy of a transaction's operations that keeps only their keys and key ranges,
+    without values or revisions.
+
+    `parts` has the operations by Raft group. The result is ordered by group.
     """
     stripped = {}
     for group, part in sorted(parts.items()):

@@ -41,8 +41,8 @@ class Retries:
 
     @property
     def ticket(self) -> bytes:
-        """The random id under which keys are reserved for this transaction's current attempt, so
-        that competing transactions wait. Empty if no keys are reserved.
+        """The random id of this transaction's key reservation, or empty if it has none. After
+        repeated conflicts, a transaction reserves its keys so that competing transactions wait.
         """
         return b"" if self._reservation is None else self._reservation.ticket
 
@@ -87,8 +87,10 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the keys that were reserved for the previous attempt should stay reserved
-        for the next one. `parts` has the reads and writes of the attempt that just failed.
+        """Return whether a transaction should keep its key reservation for its next retry. The
+        reservation makes competing transactions wait.
+
+        `parts` has the reads and writes of the attempt that just failed.
         """
         if self._reservation is None:
             return False
@@ -100,7 +102,9 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release the keys that were reserved for the retries, if any."""
+        """Release this transaction's key reservation, if it has one, so that competing transactions
+        no longer wait for it.
+        """
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None

@@ -53,8 +53,9 @@ def send_last_message(caller: Caller, primary: int, last_message: Submission | N
 
 
 async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout: float) -> Answers:
-    """Send each Raft group its command from `messages`, concurrently. Return when all groups have
-    responded or one has failed.
+    """Run one phase of a commit protocol: send `messages[group]` to each Raft group, concurrently.
+    Return the responses and errors by group, as soon as all groups have responded or one has
+    failed.
     """
     responses: dict[int, TransactionOutcome | KvorumError] = {}
     calls: dict[int, Pending[TransactionOutcome]] = {}
@@ -83,8 +84,11 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for the request `call`, which failed with `failure`. If the
-    request was resent and an earlier copy may have been applied, the error may report that instead.
+    """Return the error to report for `call`, a transaction's prepare or commit request that failed
+    with `failure`. This is normally `failure` itself.
+
+    If the request was resent, an earlier copy may have been applied. An abort then becomes an
+    unknown outcome, and `Locked` becomes `MaybePrepared`.
     """
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure

@@ -83,8 +83,8 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the final commit or abort command of this three-phase commit. Return None if the
-        client must not decide the outcome.
+        """Return the command that ends this three-phase commit, either a commit or an abort. Return
+        None if the client cannot safely choose between the two.
 
         The command is a commit if all groups confirmed the pre-commit phase. It is an abort if that
         phase never started. In all other cases, the result is None.
