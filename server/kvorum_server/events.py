@@ -95,6 +95,8 @@ class WatchesRequested:
     cancelled: tuple[int, ...] = ()
     progress: tuple[GroupId, ...] = ()
     identity: Identity | None = None
+    reports_progress: bool = False
+    """Whether all events get a progress notification. Only the first request can set this."""
 
 
 @dataclass(frozen=True, slots=True)

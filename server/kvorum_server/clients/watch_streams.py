@@ -114,15 +114,26 @@ class WatchStreams:
         identity: Identity | None,
         creates: Sequence[WatchCreate],
         deliver: Callable[[Watched], None],
+        *,
+        reports_progress: bool = False,
     ) -> int:
         """Create watches for an in-process client, and return their stream number.
 
-        Their events are passed directly to `deliver`, without a queue.
+        Their events are passed directly to `deliver`, without a queue. With `reports_progress`, a
+        progress notification accompanies them.
         """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
-        self._streams.post(WatchesRequested(number, tuple(creates), (), (), identity))
+        self._streams.post(
+            WatchesRequested(number, tuple(creates), (), (), identity, reports_progress)
+        )
         return number
+
+    def request_progress(self, number: int, group: int) -> None:
+        """Request a progress notification for the watches of `group` that :meth:`subscribe` created
+        on the stream `number`.
+        """
+        self._streams.post(WatchesRequested(number, (), (), (group,)))
 
     def unsubscribe(self, number: int) -> None:
         """End the watches that :meth:`subscribe` created."""

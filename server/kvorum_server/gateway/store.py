@@ -18,7 +18,7 @@ from kvorum_server.config import Config
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import DEFAULT_SECONDS, cluster_timeout, parse
-from kvorum_server.gateway.subscription import EventEncoder, Subscription
+from kvorum_server.gateway.subscription import EventEncoder, Subscription, has_current_replica
 from kvorum_server.gateway.watch_call import WatchCall, encode_changes
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.http2.task_call import TaskCall
@@ -51,7 +51,7 @@ class Streams:
     """
 
     def __init__(self, watches: WatchStreams, manager: ReplicaManager, config: Config) -> None:
-        self._manager = manager
+        self._is_current = partial(has_current_replica, manager)
         self._watches = watches
         self._progress_seconds = config.watch_progress_interval_ms / 1000
         self._silence_seconds_max = config.watch_silence_ms_max / 1000
@@ -127,13 +127,6 @@ class Streams:
             await WatchCall(context, subscribe).run(
                 self._progress_seconds, self._silence_seconds_max, self._is_current
             )
-
-    def _is_current(self, group: int) -> bool:
-        """Return whether this node has a replica of `group` that is in contact with its leader."""
-        replica = self._manager.replicas.get(group)
-        if replica is None:
-            return False
-        return replica.consensus.has_leader_contact and not replica.consensus.rebuilding
 
     async def _send_pages(
         self,

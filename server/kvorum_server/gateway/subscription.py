@@ -21,9 +21,19 @@ from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent, WatchEvents
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Watched
+from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 RELAYED_BATCH_BYTES: Final = 256 << 10
+PROGRESS_RETRY_SECONDS: Final = 0.01
+
+
+def has_current_replica(manager: ReplicaManager, group: int) -> bool:
+    """Return whether this node has a replica of `group` that is in contact with its leader."""
+    replica = manager.replicas.get(group)
+    if replica is None:
+        return False
+    return replica.consensus.has_leader_contact and not replica.consensus.rebuilding
 
 
 class EventBatch:
@@ -35,6 +45,8 @@ class EventBatch:
         self.last_revision = events[-1].item.mod_revision
         self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
         """The number of events that have the last revision."""
+        self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
+        """The results of ``EventEncoder.split``, by the number of events in the first part."""
 
 
 class EventEncoder:
@@ -51,6 +63,14 @@ class EventEncoder:
         encoding.
         """
         return EventBatch(events, self._encode(events))
+
+    def split(self, batch: EventBatch, count: int) -> tuple[EventBatch, EventBatch]:
+        """Return the first `count` events of `batch` and the others. Callers share the result."""
+        parts = batch.parts.get(count)
+        if parts is None:
+            parts = self.batch_of(batch.events[:count]), self.batch_of(batch.events[count:])
+            batch.parts[count] = parts
+        return parts
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
         """Decode the WatchEvents message `watch_events` into an EventBatch. Calls with the same
@@ -102,6 +122,31 @@ class Position:
         if next_revision > self.revision:
             self.revision, self.seen, self.to_skip = next_revision, 0, 0
 
+    def rewind(self, revision: int) -> None:
+        """Deliver the events from `revision` on again. The subscription must be detached."""
+        self.revision, self.seen, self.to_skip = revision, 0, 0
+
+
+class ProgressListener:
+    """A ``Promise`` that calls `wake` when another node has reported the progress of a watch."""
+
+    def __init__(self, wake: Callable[[], None]) -> None:
+        self._wake = wake
+        self.is_waiting = False
+
+    def done(self) -> bool:
+        """Return whether no report is expected."""
+        return not self.is_waiting
+
+    def set_result(self, result: object, /) -> None:
+        """Schedule the callback, because the report has arrived or its stream has ended."""
+        self.is_waiting = False
+        asyncio.get_running_loop().call_soon(self._wake)
+
+    def set_exception(self, exception: KvorumError, /) -> None:
+        """Schedule the callback, because the report will not arrive."""
+        self.set_result(None)
+
 
 class Relay:
     """Watches one partition through the client library, so that any node can supply the events. It
@@ -117,6 +162,7 @@ class Relay:
         self._wake = wake
         self._is_woken = False
         self._woken_at = self._pump.loop.time()
+        self._listener = ProgressListener(wake)
         self._pump.flush_soon()
 
     def done(self) -> bool:
@@ -155,6 +201,18 @@ class Relay:
             feed.carrier.apply_progress(feed)
         return 0 if self._reader.events else feed.revision
 
+    def request_progress(self, delay_seconds: float) -> None:
+        """Request a progress notification after `delay_seconds`, unless one is already expected.
+        The subscription is woken when it arrives.
+        """
+        if not self._listener.is_waiting:
+            self._listener.is_waiting = True
+            self._pump.loop.call_later(delay_seconds, self._send_progress_request)
+
+    def _send_progress_request(self) -> None:
+        self._registry.request_progress(self._reader.feeds[0], self._listener)
+        self._pump.flush_soon()
+
     def silent_seconds(self) -> float:
         """Return the time since a node last sent events or progress."""
         received_at = max(self._woken_at, self._registry.received_at(self._reader))
@@ -170,6 +228,9 @@ class Relay:
 class Subscription:
     """Delivers the changes of the key range `wanted` to `subscriber`. `starts` maps each watched
     partition to the first revision to deliver.
+
+    `on_progress` is for subscribers that need to know where a revision ends. It is called whenever
+    ``positions`` may have advanced, and soon after the last event of each revision.
     """
 
     def __init__(
@@ -183,7 +244,9 @@ class Subscription:
         remote: RemoteCaller,
         identity: Identity | None,
         caller: Caller,
+        on_progress: Callable[[], None] | None = None,
     ) -> None:
+        self._on_progress = on_progress
         self._subscriber = subscriber
         self._wanted = wanted
         self.positions = [Position(group, revision) for group, revision in starts.items()]
@@ -202,7 +265,13 @@ class Subscription:
         creates = [self._create(position) for position in self.positions]
         for number, create in enumerate(creates, 1):
             create.watch = number
-        self._stream = self._watches.subscribe(self._remote, self._identity, creates, self._receive)
+        self._stream = self._watches.subscribe(
+            self._remote,
+            self._identity,
+            creates,
+            self._receive,
+            reports_progress=self._on_progress is not None,
+        )
 
     def detach(self) -> None:
         """Stop delivering events. Idempotent."""
@@ -212,6 +281,14 @@ class Subscription:
         for relay in self._relays.values():
             relay.close()
         self._relays.clear()
+
+    def request_progress(self) -> None:
+        """Have ``positions`` updated and `on_progress` called soon. Do nothing while detached."""
+        for position in self.positions:
+            if position in self._relays:
+                self._relays[position].request_progress(0)
+            elif self._stream is not None:
+                self._watches.request_progress(self._stream, position.group)
 
     def refresh_positions(self) -> None:
         """Update the revisions from which this watch would resume, for partitions watched through
@@ -267,6 +344,8 @@ class Subscription:
                 # A notification does not cover a watch that the replica has ended.
                 if position.group in watched.progress and position not in self._relays:
                     position.advance(watched.progress[position.group][0] + 1)
+            if self._on_progress is not None:
+                self._on_progress()
 
     def _deliver(self, position: Position, batch: EventBatch) -> bool:
         """Pass a `batch` of watch events to the subscriber. If the subscriber cannot accept it now,
@@ -286,7 +365,7 @@ class Subscription:
         else:
             position.revision, position.seen = batch.last_revision, batch.last_count
         self._subscriber.deliver(batch)
-        return True
+        return self._stream is not None  # the subscriber may have detached
 
     def _start_relay(self, position: Position) -> None:
         try:
@@ -295,13 +374,24 @@ class Subscription:
             self._fail(error)
         else:
             self._relays[position] = relay
+            if self._on_progress is not None:
+                relay.request_progress(0)  # the replica may have left a request unanswered
 
     def _relay(self, position: Position) -> None:
+        delay_seconds = PROGRESS_RETRY_SECONDS
         try:
             while (relay := self._relays.get(position)) is not None and (events := relay.take()):
                 self._deliver(position, self._encoder.batch_of(events))
+                delay_seconds = 0.0
         except KvorumError as error:
             self._fail(error)
+            return
+        if relay is not None and self._on_progress is not None:
+            position.advance(relay.next_revision())
+            if position.seen:
+                # Only a later event or a progress notification shows that a revision has ended.
+                relay.request_progress(delay_seconds)
+            self._on_progress()
 
     def _fail(self, error: KvorumError) -> None:
         self.detach()

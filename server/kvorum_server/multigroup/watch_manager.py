@@ -50,6 +50,8 @@ class ConnectionWatches:
     """The id of the most recently requested watch."""
     identity: Identity | None = None
     """The user whose permissions apply."""
+    reports_progress: bool = False
+    """Whether a progress notification follows all events, to show which revisions are complete."""
 
     @property
     def user(self) -> int | None:
@@ -107,9 +109,11 @@ class WatchManager:
 
     def handle(self, event: WatchesRequested, outbox: Outbox) -> None:
         """Create and cancel a connection's watches, and record its progress requests."""
-        watcher = self._watchers.setdefault(
-            event.connection, ConnectionWatches(identity=event.identity)
-        )
+        watcher = self._watchers.get(event.connection)
+        if watcher is None:
+            watcher = self._watchers[event.connection] = ConnectionWatches(
+                identity=event.identity, reports_progress=event.reports_progress
+            )
         for created in event.created:
             assert created.watch > watcher.newest, "watch ids must increase"
             watcher.newest = created.watch
@@ -278,7 +282,7 @@ class WatchManager:
             if changes is None or self._is_cut_off(group, now):
                 self._end(group, outbox)
             elif watches.members:
-                self._advance(watches, changes, outbox)
+                self._advance(group, watches, changes, outbox)
             else:
                 changes.ignore()
             if not watches.members:
@@ -328,7 +332,9 @@ class WatchManager:
             return False
         return elapsed > silence_ms
 
-    def _advance(self, watches: GroupWatches, changes: Changes, outbox: Outbox) -> None:
+    def _advance(
+        self, group: GroupId, watches: GroupWatches, changes: Changes, outbox: Outbox
+    ) -> None:
         oldest = changes.oldest_revision
         for watch in watches.too_old(changes):
             error = _error(
@@ -341,6 +347,8 @@ class WatchManager:
         budget.watch_effort = watches.advance(changes, budget.watch_effort)
         for watch, events in watches.take_queued():
             outbox.watched(watch.connection).events.append((watch.number, events))
+            if self._watchers[watch.connection].reports_progress:
+                self._due_progress[watch.connection, group] = True
         changes.listen()
         if changes.oldest_revision > oldest:
             # The last events of an idle watch may now be compacted. Send progress, so that its

@@ -1,0 +1,352 @@
+"""The ``Watch`` service. One stream carries many watches, each with a subscription of its own."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeAlias
+
+from kvorum import Compacted, KvorumError
+from kvorum._operations import RESERVED, TO_THE_END
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.wire.stream import StreamBroken
+from kvorum_server.etcd.context import Context, EtcdMethod, parse
+from kvorum_server.etcd.errors import (
+    COMPACTED,
+    PERMISSION_DENIED,
+    STOPPED,
+    EtcdError,
+    Failure,
+    failure_of,
+    kvorum_failure,
+)
+from kvorum_server.etcd.keyspace import RESERVED_KEY, Keyspace
+from kvorum_server.etcd.watch_progress import NO_WATCH, ProgressRequests
+from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
+from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.subscription import (
+    EventEncoder,
+    Subscriber,
+    Subscription,
+    has_current_replica,
+)
+from kvorum_server.transport.status import Status
+
+EMPTY_RANGE: Final = Failure(Status.INVALID_ARGUMENT, "mvcc: watcher range is empty")
+DUPLICATE_ID: Final = Failure(
+    Status.INVALID_ARGUMENT, "mvcc: duplicate watch ID provided on the WatchStream"
+)
+
+REQUESTS_MAX: Final = 32
+"""The number of requests of one stream that are read ahead and validated concurrently."""
+RESUMED_BYTES: Final = 256 << 10
+RESUME_SECONDS: Final = 0.002
+"""Paused watches resume in groups whose next responses total RESUMED_BYTES, at this interval."""
+
+Request: TypeAlias = etcd.WatchRequest | KvorumError
+"""A request, or the reason to reject a request that creates a watch."""
+
+
+class WatchService:
+    """Serves the watch streams of one node."""
+
+    def __init__(self, node: LocalNode) -> None:
+        self.node = node
+        self.buffers = Buffers(node.config)
+        self._encoder: EventEncoder | None = None
+        self.methods = {"Watch": EtcdMethod(self._watch, is_endless=True)}
+
+    def encoder(self, keyspace: Keyspace) -> EventEncoder:
+        """Return the encoder through which all watches share the encoding of their events."""
+        if self._encoder is None:
+            self._encoder = EventEncoder(partial(encode_events, keyspace))
+        return self._encoder
+
+    async def _watch(self, context: Context) -> None:
+        try:
+            await WatchStream(self, context).run()
+        except KvorumError as error:
+            failure = failure_of(error)
+            if failure.status != Status.UNAVAILABLE or failure == STOPPED:
+                raise
+            # On etcd's "no leader" error, its Go client closes the watches instead of resuming.
+            reason = f"this node cannot serve watches now; resume them on another node ({error})"
+            raise EtcdError(kvorum_failure(Status.UNAVAILABLE, reason)) from error
+
+
+class WatchStream:
+    """One call of ``Watch``. Events are sent from callbacks; tasks do everything that waits."""
+
+    def __init__(self, service: WatchService, context: Context) -> None:
+        self._service = service
+        self._context = context
+        self._config = service.node.config
+        self._watchers: dict[int, Watcher] = {}
+        self._slots: dict[Watcher, contextlib.ExitStack] = {}
+        """Each watch's share of the limits on the number of watches."""
+        self._next_id = 0
+        self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
+        self._progress = ProgressRequests(self._watchers, self, context.keyspace)
+        self._paused: dict[Watcher, int] = {}
+        """The size of the next response of each paused watch, longest paused first."""
+        self._has_paused = asyncio.Event()
+        self._capacity = asyncio.Lock()
+        """Only one task at a time can wait for the capacity of a call."""
+        self._error: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
+
+    async def run(self) -> None:
+        """Serve the stream until it is cancelled, or raise the error that ends it."""
+        jobs = (self._read_requests, self._handle_requests, self._resume_paused, self._tick)
+        tasks = [asyncio.create_task(job()) for job in jobs]
+        for task in tasks:
+            task.add_done_callback(self._task_ended)
+        try:
+            raise await self._error
+        finally:
+            for task in tasks:
+                task.cancel()
+            self._progress.close()
+            for watcher in list(self._watchers.values()):
+                self._remove(watcher)
+
+    def _task_ended(self, task: "asyncio.Task[None]") -> None:
+        if not task.cancelled() and isinstance(error := task.exception(), Exception):
+            self._end(error)
+
+    def _end(self, error: Exception) -> None:
+        if not self._error.done():
+            self._error.set_result(error)
+
+    async def _wait_for_capacity(self, size: int) -> None:
+        if not self.can_send(size):
+            async with self._capacity:
+                await self._context.exchange.wait_for_capacity(size)
+
+    # --- Requests ---
+
+    async def _read_requests(self) -> None:
+        """Queue the client's requests. The watches continue after the last one."""
+        while (request := await self._read_request()) is not None:
+            await self._requests.put(request)
+
+    async def _read_request(self) -> Request | None:
+        message = await self._context.exchange.read()
+        if message is None:
+            return None
+        request = parse(etcd.WatchRequest, message)
+        # Only overlong keys make a request this large, and the queue must not hold them.
+        return self._long_key() if len(message) > 2 * self._config.key_bytes_max + 1024 else request
+
+    def _long_key(self) -> EtcdError:
+        limit = self._config.key_bytes_max
+        reason = f"the key or range_end is longer than key_bytes_max ({limit} bytes); shorten it"
+        return EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
+
+    async def _handle_requests(self) -> None:
+        """Respond to the requests in order, because clients match new watches by that order."""
+        while True:
+            requests = [await self._requests.get()]
+            requests += [self._requests.get_nowait() for _ in range(self._requests.qsize())]
+            await self._wait_for_capacity(0)
+            revisions = await asyncio.gather(*map(self._validate, requests))
+            for request, revision in zip(requests, revisions, strict=True):
+                try:
+                    if isinstance(revision, KvorumError):
+                        raise revision
+                    assert not isinstance(request, KvorumError), "an error is never valid"
+                    self._handle(request, revision)
+                except KvorumError as error:
+                    if _ends_stream(error):
+                        raise
+                    self._send_canceled(NO_WATCH, created=True, reason=_reason_of(error))
+
+    async def _validate(self, request: Request) -> int | KvorumError:
+        """Return the store's revision for a request that creates a watch, or the reason to reject
+        that request. Return 0 for other requests.
+        """
+        if isinstance(request, KvorumError):
+            return request
+        if not request.HasField("create_request"):
+            return 0
+        try:
+            key, range_end = self._range_of(request.create_request)
+            # Reading the range checks the permission, and includes every acknowledged write.
+            first = wire.Range(key=key, range_end=range_end, limit=1, keys_only=True)
+            return (await self._context.query(wire.Query(range=first))).range.revision
+        except KvorumError as error:
+            return error
+
+    def _range_of(self, request: etcd.WatchCreateRequest) -> tuple[bytes, bytes]:
+        """Return the stored key range of a new watch. Raise EtcdError if `request` is invalid."""
+        key, range_end = request.key or RESERVED, request.range_end
+        if request.start_revision < 0:
+            raise EtcdError(COMPACTED)
+        if range_end not in (b"", TO_THE_END) and range_end <= key:
+            raise EtcdError(EMPTY_RANGE)
+        start, end = self._context.keyspace.stored_range(key, range_end)
+        if end not in (b"", TO_THE_END) and end <= start:
+            raise EtcdError(RESERVED_KEY)
+        if max(len(start), len(end) - 1) > self._config.key_bytes_max:
+            raise self._long_key()
+        return start, end
+
+    def _handle(self, request: etcd.WatchRequest, revision: int) -> None:
+        if request.HasField("create_request"):
+            self._create(request.create_request, revision)
+        elif request.HasField("progress_request"):
+            self._progress.add()
+        elif request.HasField("cancel_request"):
+            watcher = self._watchers.get(request.cancel_request.watch_id)
+            if watcher is not None:
+                self._send_canceled(watcher.id)
+                self._remove(watcher)
+
+    # --- Creating and ending watches ---
+
+    def _create(self, request: etcd.WatchCreateRequest, revision: int) -> None:
+        """Start a watch. `revision` is the store's current revision."""
+        if request.watch_id and request.watch_id in self._watchers:
+            raise EtcdError(DUPLICATE_ID)
+        requester, slot = self._context.requester, contextlib.ExitStack()
+        slot.enter_context(requester.limits.watches.hold(requester.connection, requester.identity))
+        watcher = Watcher(
+            request.watch_id or self._unused_id(),
+            request,
+            self,
+            subscribe=partial(self._subscribe, request, request.start_revision or revision + 1),
+            encoder=self._service.encoder(self._context.keyspace),
+            buffers=self._service.buffers,
+        )
+        self._watchers[watcher.id], self._slots[watcher] = watcher, slot
+        self.send(watcher.id, revision, etcd.WatchResponse(created=True).SerializeToString())
+        watcher.resume()
+
+    def _unused_id(self) -> int:
+        while self._next_id in self._watchers:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def _subscribe(
+        self,
+        request: etcd.WatchCreateRequest,
+        start_revision: int,
+        subscriber: Subscriber,
+        on_progress: Callable[[], None],
+    ) -> Subscription:
+        context, (key, range_end) = self._context, self._range_of(request)
+        wanted = WatchCreate(
+            key=key,
+            range_end=range_end,
+            previous=request.prev_kv,
+            without_puts=etcd.WatchCreateRequest.NOPUT in request.filters,
+            without_deletes=etcd.WatchCreateRequest.NODELETE in request.filters,
+            origin=context.requester.origin,
+        )
+        return Subscription(
+            subscriber,
+            wanted,
+            {context.keyspace.group: start_revision},
+            encoder=self._service.encoder(context.keyspace),
+            watches=self._service.node.watches,
+            remote=context.exchange.caller,
+            identity=context.requester.identity,
+            caller=context.client.caller,
+            on_progress=on_progress,
+        )
+
+    def _remove(self, watcher: Watcher) -> None:
+        watcher.stop()
+        del self._watchers[watcher.id]
+        self._slots.pop(watcher).close()
+        self._paused.pop(watcher, None)
+        self._progress.reported(watcher)
+
+    def _send_canceled(
+        self, watch_id: int, *, created: bool = False, reason: str = "", compact_revision: int = 0
+    ) -> None:
+        response = etcd.WatchResponse(
+            created=created, canceled=True, cancel_reason=reason, compact_revision=compact_revision
+        )
+        self.send(watch_id, 0, response.SerializeToString())
+
+    # --- Responder ---
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the stream has capacity for a response of `size` bytes."""
+        return self._context.exchange.can_send(size)
+
+    def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
+        """Send a response with the encoded `fields`. Its header has `revision`, or the store's
+        revision if that is 0.
+        """
+        response = etcd.WatchResponse(watch_id=watch_id)
+        self._context.keyspace.fill_header(response.header, revision)
+        try:
+            self._context.exchange.post(response.SerializeToString() + fields)
+        except StreamBroken as error:
+            self._end(error)
+
+    def paused(self, watcher: Watcher, size: int) -> None:
+        """Resume `watcher` when the stream has capacity for a response of `size` bytes."""
+        self._paused[watcher] = size
+        self._has_paused.set()
+
+    def reported(self, watcher: Watcher) -> None:
+        """Send the progress notifications that were waiting for the position of `watcher`."""
+        watcher.notify_if_due(self._context.keyspace)
+        self._progress.reported(watcher)
+
+    def failed(self, watcher: Watcher, error: KvorumError) -> None:
+        """Cancel `watcher` because of `error`, or end the stream if the client can resume it."""
+        if _ends_stream(error):
+            self._end(error)
+            return
+        if isinstance(error, Compacted):
+            self._send_canceled(watcher.id, compact_revision=error.oldest_revision)
+        else:
+            self._send_canceled(watcher.id, reason=_reason_of(error))
+        self._remove(watcher)
+
+    # --- Background work ---
+
+    async def _resume_paused(self) -> None:
+        while True:
+            await self._has_paused.wait()
+            await self._wait_for_capacity(next(iter(self._paused.values()), 0))
+            size = 0
+            while self._paused and size < RESUMED_BYTES:
+                watcher = next(iter(self._paused))
+                size += self._paused.pop(watcher)
+                watcher.resume()
+            if not self._paused:
+                self._has_paused.clear()
+            await asyncio.sleep(RESUME_SECONDS)
+
+    async def _tick(self) -> None:
+        """Supervise the watches that other nodes serve, and prepare progress notifications."""
+        is_current = partial(has_current_replica, self._service.node.manager)
+        while True:
+            await asyncio.sleep(self._config.watch_progress_interval_ms / 2000)
+            for watcher in self._watchers.values():
+                watcher.subscription.refresh_positions()
+                watcher.subscription.prefer_local_replicas(is_current)
+                watcher.subscription.check_relays(self._config.watch_silence_ms_max / 1000)
+                watcher.tick()
+
+
+def _ends_stream(error: KvorumError) -> bool:
+    """Return whether a client overcomes `error` by opening a new stream."""
+    return failure_of(error).status in (Status.UNAVAILABLE, Status.UNAUTHENTICATED)
+
+
+def _reason_of(error: KvorumError) -> str:
+    """Return the ``cancel_reason`` of a watch that has failed with `error`."""
+    failure = failure_of(error)
+    if failure == PERMISSION_DENIED:
+        return f"rpc error: code = PermissionDenied desc = {failure.message}"
+    if isinstance(error, EtcdError):
+        return failure.message
+    return kvorum_failure(failure.status, str(error)).message

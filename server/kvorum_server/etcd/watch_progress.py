@@ -1,0 +1,84 @@
+"""Responds to the progress requests of one stream of etcd's ``Watch`` service.
+
+A client resumes *all* watches of the stream after the revision in the response. That revision must
+therefore be complete for every watch, and must not precede an event that was already sent.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from kvorum_server.etcd.keyspace import Keyspace
+from kvorum_server.etcd.watcher import Responder, Watcher
+
+NO_WATCH: Final = -1
+"""The watch id of a response that concerns the whole stream, or a watch that was rejected."""
+
+RESPONSES_MAX: Final = 64
+"""Further requests that arrive while these are pending get no response of their own."""
+RETRY_SECONDS_MIN: Final = 0.002
+RETRY_SECONDS_MAX: Final = 0.25
+
+
+class ProgressRequests:
+    """Delays each response until all `watchers`, the live watches by id, are up to date."""
+
+    def __init__(
+        self, watchers: Mapping[int, Watcher], responder: Responder, keyspace: Keyspace
+    ) -> None:
+        self._watchers = watchers
+        self._responder = responder
+        self._keyspace = keyspace
+        self._count = 0
+        self._revision_min = 0
+        """The store's revision when the latest request arrived."""
+        self._awaited: set[Watcher] = set()
+        """The watches that have not reported their progress since it was requested."""
+        self._retry: asyncio.TimerHandle | None = None
+        self._retry_seconds = RETRY_SECONDS_MIN
+
+    def add(self) -> None:
+        """Handle a progress request of the client."""
+        self._count = min(self._count + 1, RESPONSES_MAX)
+        self._revision_min = self._keyspace.revision
+        if not self._awaited and self._retry is None:
+            self._poll()
+
+    def reported(self, watcher: Watcher) -> None:
+        """Stop waiting for `watcher`, because it has reported its progress or has ended."""
+        if watcher in self._awaited:
+            self._awaited.remove(watcher)
+            if not self._awaited:
+                self._respond()
+
+    def close(self) -> None:
+        """Discard the pending requests."""
+        self._awaited.clear()
+        if self._retry is not None:
+            self._retry.cancel()
+
+    def _poll(self) -> None:
+        self._retry = None
+        self._awaited = set(self._watchers.values())
+        for watcher in self._awaited:
+            watcher.subscription.request_progress()
+        if not self._awaited:
+            self._respond()
+
+    def _respond(self) -> None:
+        """Send the responses if the watches have a common revision, and otherwise poll again."""
+        watchers, store_revision = self._watchers.values(), self._keyspace.revision
+        for watcher in watchers:
+            watcher.subscription.refresh_positions()
+        revision = min(
+            [watcher.complete_revision(store_revision) for watcher in watchers],
+            default=store_revision,
+        )
+        needed = max([self._revision_min, *[watcher.sent_revision for watcher in watchers]])
+        if revision < needed or not self._responder.can_send(0):
+            self._retry = asyncio.get_running_loop().call_later(self._retry_seconds, self._poll)
+            self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)
+            return
+        count, self._count, self._retry_seconds = self._count, 0, RETRY_SECONDS_MIN
+        for _ in range(count):
+            self._responder.send(NO_WATCH, revision)

@@ -1,0 +1,248 @@
+"""One watch of etcd's API: turns the events of a subscription into responses.
+
+A client resumes a watch after the last revision that it has received, so a response must contain
+whole revisions. Events are therefore buffered until their revision is known to be complete.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from typing import Final, Protocol
+
+from kvorum import KvorumError
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_server.config import Config
+from kvorum_server.etcd.errors import EtcdError, kvorum_failure
+from kvorum_server.etcd.keyspace import Keyspace
+from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscriber, Subscription
+from kvorum_server.transport.status import Status
+
+MORE_FRAGMENTS: Final = etcd.WatchResponse(fragment=True).SerializeToString()
+
+
+def encode_events(keyspace: Keyspace, events: list[WatchEvent]) -> bytes:
+    """Encode `events` as a ``WatchResponse`` that has no other fields.
+
+    Protobuf parses concatenated messages as one, so each watch only has to add its header and id.
+    """
+    response = etcd.WatchResponse()
+    for event in events:
+        item, target = event.item, response.events.add()
+        keyspace.fill_key_value(target.kv, item)
+        if not item.version:
+            target.type = etcd.Event.DELETE
+        if event.HasField("previous"):
+            keyspace.fill_key_value(target.prev_kv, event.previous)
+    return response.SerializeToString()
+
+
+class Responder(Protocol):
+    """The gRPC stream that carries the responses of a watch."""
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the stream has capacity for a response of `size` bytes."""
+        ...
+
+    def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
+        """Send a response with `revision` in its header, and with the encoded `fields`."""
+        ...
+
+    def paused(self, watcher: "Watcher", size: int) -> None:
+        """Resume `watcher` when the stream has capacity for a response of `size` bytes."""
+        ...
+
+    def reported(self, watcher: "Watcher") -> None:
+        """Handle a report of the revision up to which the events of `watcher` are complete."""
+        ...
+
+    def failed(self, watcher: "Watcher", error: KvorumError) -> None:
+        """Handle the `error` that has ended `watcher`."""
+        ...
+
+
+class Buffers:
+    """Bounds the memory in which the watches of one node collect incomplete revisions."""
+
+    def __init__(self, config: Config) -> None:
+        self.response_bytes_max = config.replies_bytes_max // 2
+        self.fragment_bytes = config.value_bytes_max
+        self._shared_bytes_max = config.replies_bytes_max // 8
+        self._sizes: dict[Watcher, int] = {}
+        self.total_bytes = 0
+
+    def resize(self, watcher: "Watcher", size: int) -> bool:
+        """Record that `watcher` buffers `size` bytes. Return False if it must release them.
+
+        The watch that has been buffering the longest may exceed the limit, so that it completes.
+        """
+        self.total_bytes += size - self._sizes.get(watcher, 0)
+        if not size:
+            self._sizes.pop(watcher, None)
+            return True
+        self._sizes[watcher] = size
+        return self.total_bytes <= self._shared_bytes_max or next(iter(self._sizes)) is watcher
+
+
+class Watcher:
+    """Sends the events of one watch to `responder`, in whole revisions.
+
+    While the client does not read, the watch keeps no events. It reads them again from the history.
+    """
+
+    def __init__(
+        self,
+        watch_id: int,
+        request: etcd.WatchCreateRequest,
+        responder: Responder,
+        *,
+        subscribe: Callable[[Subscriber, Callable[[], None]], Subscription],
+        encoder: EventEncoder,
+        buffers: Buffers,
+    ) -> None:
+        self.id = watch_id
+        self._may_fragment = request.fragment
+        self._wants_progress = request.progress_notify
+        self._responder = responder
+        self._encoder = encoder
+        self._buffers = buffers
+        self.subscription = subscribe(self, self._advanced)
+        self._position = self.subscription.positions[0]
+        self._start_revision = self._position.revision
+        self._batches: list[EventBatch] = []
+        self._size = 0
+        """The encoded size of ``_batches``."""
+        self._is_attached = False
+        self._quiet_ticks = 0
+        self._is_progress_due = False
+        self.sent_revision = 0
+        """The revision in the header of the last response with events or progress."""
+
+    def resume(self) -> None:
+        """Start or resume sending events."""
+        self._is_attached = True
+        self.subscription.attach()
+
+    def stop(self) -> None:
+        """Stop sending events, and discard the buffered ones so that they are read again later."""
+        self._is_attached = False
+        self.subscription.detach()
+        if self._batches:
+            self._position.rewind(_revision_of(self._batches[0].events[0]))
+        self._batches, self._size = [], 0
+        self._buffers.resize(self, 0)
+
+    def complete_revision(self, store_revision: int) -> int:
+        """Return the revision up to which the client has been sent every event of this watch.
+
+        Return 0 if the watch starts in the future. The store has reached `store_revision`.
+        """
+        if self._batches:
+            return _revision_of(self._batches[0].events[0]) - 1
+        revision = self._position.revision
+        return 0 if store_revision + 1 < revision == self._start_revision else revision - 1
+
+    def tick(self) -> None:
+        """Prepare a progress notification if the watch wants them and was silent for two ticks."""
+        self._quiet_ticks += 1
+        if self._wants_progress and self._quiet_ticks >= 2:
+            self._is_progress_due = True
+            self.subscription.request_progress()
+
+    def notify_if_due(self, keyspace: Keyspace) -> None:
+        """Send the progress notification that :meth:`tick` has prepared, if there is one."""
+        if self._is_progress_due and self._responder.can_send(0):
+            revision = self.complete_revision(keyspace.revision)
+            if revision:
+                self._send(revision, b"")
+
+    # --- Subscriber ---
+
+    def can_accept(self, size: int) -> bool:
+        """Return True, because capacity is checked only when a response is complete."""
+        return True
+
+    def deliver(self, batch: EventBatch) -> None:
+        """Buffer `batch`. Its first event shows that all earlier revisions are complete."""
+        first_revision = _revision_of(batch.events[0])
+        self._batches.append(batch)
+        self._size += len(batch.encoded)
+        if len(self._batches) > 1:
+            self._flush(first_revision)
+
+    def failed(self, error: KvorumError) -> None:
+        """End the watch with `error`."""
+        self.stop()
+        self._responder.failed(self, error)
+
+    def _advanced(self) -> None:
+        if self._batches:
+            self._flush(self._position.revision)
+        if self._is_attached:
+            self._responder.reported(self)
+
+    # --- Responses ---
+
+    def _flush(self, end_revision: int) -> None:
+        """Send the buffered events before `end_revision`, or pause the watch if they do not fit."""
+        ready, rest = self._split(end_revision)
+        size = sum([len(batch.encoded) for batch in ready])
+        if ready:
+            if not self._responder.can_send(size):
+                self._pause(size)
+                return
+            self._send_events(ready, size, end_revision - 1)
+            self._batches, self._size = rest, sum([len(batch.encoded) for batch in rest])
+            self._buffers.resize(self, 0)
+        if self._size > self._buffers.response_bytes_max:
+            reason = (
+                f"the events of revision {end_revision} exceed {self._buffers.response_bytes_max} "
+                "bytes, half of replies_bytes_max; watch without prev_kv, or raise that option"
+            )
+            self.failed(EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason)))
+        elif rest and not self._buffers.resize(self, self._size):
+            self._pause(self._size)
+
+    def _pause(self, size: int) -> None:
+        self.stop()
+        self._responder.paused(self, size)
+
+    def _split(self, revision: int) -> tuple[list[EventBatch], list[EventBatch]]:
+        """Return the buffered events before `revision`, and the others."""
+        batches = self._batches
+        for index, batch in enumerate(batches):
+            if batch.last_revision >= revision:
+                count = bisect_left(batch.events, revision, key=_revision_of)
+                if not count:
+                    return batches[:index], batches[index:]
+                head, tail = self._encoder.split(batch, count)
+                return [*batches[:index], head], [tail, *batches[index + 1 :]]
+        return batches, []
+
+    def _send_events(self, batches: list[EventBatch], size: int, revision: int) -> None:
+        if not self._may_fragment or size <= self._buffers.fragment_bytes:
+            self._send(revision, b"".join([batch.encoded for batch in batches]))
+            return
+        # etcd's client discards the fragments of a response if another response interrupts them.
+        fragments = list(_fragments(batches, self._buffers.fragment_bytes))
+        for fragment in fragments[:-1]:
+            self._send(revision, MORE_FRAGMENTS + fragment)
+        self._send(revision, fragments[-1])
+
+    def _send(self, revision: int, fields: bytes) -> None:
+        self.sent_revision, self._quiet_ticks, self._is_progress_due = revision, 0, False
+        self._responder.send(self.id, revision, fields)
+
+
+def _revision_of(event: WatchEvent) -> int:
+    return event.item.mod_revision
+
+
+def _fragments(batches: list[EventBatch], size_max: int) -> Iterator[bytes]:
+    """Yield the encoded `batches`, joined into parts of at most `size_max` bytes where possible."""
+    part = b""
+    for batch in batches:
+        if part and len(part) + len(batch.encoded) > size_max:
+            yield part
+            part = b""
+        part += batch.encoded
+    yield part

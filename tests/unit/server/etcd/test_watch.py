@@ -1,0 +1,189 @@
+"""etcd's Watch service on one node."""
+
+import asyncio
+
+import pytest
+
+from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.etcd import errors
+from kvorum_server.etcd.watch import DUPLICATE_ID, EMPTY_RANGE
+from kvorum_server.etcd.watch_progress import NO_WATCH
+from tests.kit.cluster import eventually
+from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of
+from tests.kit.local_etcd_api import failure, serving
+
+LARGE_VALUE = b"x" * 300_000
+KEYS = [b"k%d" % number for number in range(10)]
+
+
+async def delete_large_values(served) -> int:
+    """Return a revision whose events, with their previous values, take several batches."""
+    for key in KEYS:
+        await served.kv.put(key, LARGE_VALUE)
+    request = pb.DeleteRangeRequest(key=b"k", range_end=b"l")
+    return (await served.etcd.DeleteRange(request)).header.revision
+
+
+async def test_watches_of_one_stream_have_their_own_ids_and_options(tmp_path):
+    async with serving(tmp_path) as served:
+        client, before = WatchClient(served.etcd), (await served.kv.put("a", "0")).revision
+        filters = pb.WatchCreateRequest
+        await client.request_watch(key=b"a", prev_kv=True)
+        await client.request_watch(key=b"a", filters=[filters.NOPUT], watch_id=1)
+        await client.request_watch(key=b"", range_end=b"b", filters=[filters.NODELETE])
+        await client.request_watch(key=b"other")
+        created = [await client.read() for _ in range(4)]
+        assert [(one.watch_id, one.created, one.header.revision) for one in created] == [
+            (watch_id, True, before) for watch_id in range(4)
+        ]
+        await served.kv.put("a", "1")
+        await served.kv.delete("a")
+        responses, revision = await client.until_progress()
+        events = {watch_id: [] for watch_id in range(4)}
+        for response in responses:
+            events[response.watch_id] += response.events
+        old = pb.KeyValue(key=b"a", value=b"0", create_revision=2, mod_revision=2, version=1)
+        new = pb.KeyValue(key=b"a", value=b"1", create_revision=2, mod_revision=3, version=2)
+        deletion = {"type": pb.Event.DELETE, "kv": pb.KeyValue(key=b"a", mod_revision=4)}
+        assert events == {
+            0: [pb.Event(kv=new, prev_kv=old), pb.Event(**deletion, prev_kv=new)],
+            1: [pb.Event(**deletion)],
+            2: [pb.Event(kv=new)],
+            3: [],
+        }
+        assert revision == 4
+
+
+async def test_cancel_ends_one_watch_and_releases_its_slot(tmp_path):
+    async with serving(tmp_path, client_watches_max=2) as served:
+        client = WatchClient(served.etcd)
+        await client.create(key=b"a")
+        await client.create(key=b"a")
+        rejected = await client.create(key=b"a")
+        assert (rejected.canceled, rejected.watch_id) == (True, NO_WATCH)
+        assert "client_watches_max" in rejected.cancel_reason
+        await client.cancel(99)
+        await client.cancel(0)
+        canceled = await client.read()
+        assert (canceled.watch_id, canceled.canceled, canceled.cancel_reason) == (0, True, "")
+        assert (await client.create(key=b"a")).watch_id == 2
+        await served.kv.put("a", "")
+        responses, _ = await client.until_progress()
+        assert sorted(one.watch_id for one in responses) == [1, 2]
+        client.call.cancel()
+
+        async def has_no_watches():
+            return served.node.core.manager.watches == 0
+
+        await eventually(has_no_watches, "the watches end with their stream")
+
+
+async def test_invalid_watch_is_rejected_and_the_stream_continues(tmp_path):
+    async with serving(tmp_path) as served:
+        client = WatchClient(served.etcd)
+        await client.create(key=b"a", watch_id=7)
+        for fields, reason in (
+            ({"key": b"a", "watch_id": 7}, DUPLICATE_ID.message),
+            ({"key": b"b", "range_end": b"a"}, EMPTY_RANGE.message),
+            ({"key": b"a", "start_revision": -1}, errors.COMPACTED.message),
+            ({"key": b"\0a"}, "reserved"),
+            ({"key": b"\0a", "range_end": b"\0b"}, "reserved"),
+            ({"key": b"a" * 9000}, "key_bytes_max"),
+            ({"key": b"a" * 90_000}, "key_bytes_max"),
+        ):
+            response = await client.create(**fields)
+            assert (response.canceled, response.watch_id) == (True, NO_WATCH)
+            assert reason in response.cancel_reason
+        await client.call.write(pb.WatchRequest())
+        await client.call.done_writing()
+        revision = (await served.kv.put("a", "")).revision
+        assert changes_of(await client.read()) == [(revision, b"a")]
+
+
+@pytest.mark.parametrize("fragment", [False, True])
+async def test_revision_is_split_only_into_requested_fragments(tmp_path, fragment):
+    async with serving(tmp_path) as served:
+        revision, client = await delete_large_values(served), WatchClient(served.etcd)
+        await served.kv.put("k-last", "")
+        await client.create(**ALL_KEYS, start_revision=revision, prev_kv=True, fragment=fragment)
+        responses = [await client.read()]
+        while responses[-1].fragment:
+            responses.append(await client.read())
+        changes = [change for response in responses for change in changes_of(response)]
+        assert changes[: len(KEYS)] == [(revision, key) for key in KEYS]
+        assert (len(responses) > 1) == fragment
+        if fragment:
+            assert max(one.ByteSize() for one in responses) <= served.node.config.value_bytes_max
+
+
+async def test_progress_follows_all_events_of_a_watch_that_catches_up(tmp_path):
+    async with serving(tmp_path) as served:
+        revision, client = await delete_large_values(served), WatchClient(served.etcd)
+        await client.create(key=b"idle")
+        await client.create(**ALL_KEYS, start_revision=1)
+        responses, reported = await client.until_progress()
+        assert (sum(len(one.events) for one in responses), reported) == (2 * len(KEYS), revision)
+
+
+async def test_progress_neither_overtakes_nor_lags_during_writes(tmp_path):
+    async with serving(tmp_path) as served:
+        client, last = WatchClient(served.etcd), 1
+        await client.create(key=b"idle")
+        await client.create(key=b"busy")
+
+        async def write():
+            while True:
+                await served.kv.put("busy", "")
+
+        writers = [asyncio.create_task(write()) for _ in range(4)]
+        for _ in range(50):
+            responses, revision = await client.until_progress()
+            revisions = [one for response in responses for one, _ in changes_of(response)]
+            assert revisions == list(range(last + 1, revision + 1))
+            last = revision
+        for writer in writers:
+            writer.cancel()
+        assert last > 1
+
+
+async def test_progress_waits_for_a_watch_that_starts_in_the_future(tmp_path):
+    async with serving(tmp_path) as served:
+        client = WatchClient(served.etcd)
+        await client.create(key=b"a", start_revision=4)
+        await client.request_progress()
+        await client.create(key=b"b")
+        for _ in range(2):
+            await served.kv.put("a", "")
+        response = await client.read()
+        assert (response.watch_id, response.header.revision) == (NO_WATCH, 3)
+
+
+async def test_only_watches_with_progress_notify_get_notifications(tmp_path):
+    async with serving(tmp_path, watch_progress_interval_ms=20) as served:
+        client = WatchClient(served.etcd)
+        await client.create(key=b"a")
+        await client.create(key=b"a", progress_notify=True)
+        revision = (await served.kv.put("other", "")).revision
+        for _ in range(3):
+            while (response := await client.read()).header.revision < revision:
+                assert response.watch_id == 1
+            assert (response.watch_id, response.header.revision) == (1, revision)
+            assert not response.events
+
+
+async def test_tag_is_hidden_and_limits_the_watched_keys(tmp_path):
+    async with serving(tmp_path, partitions=3, etcd_tag="e") as served:
+        client = WatchClient(served.etcd)
+        await client.create(**ALL_KEYS)
+        for number in range(10):
+            await served.kv.put(f"~outside{number}", "")
+        revision = (await served.kv.put("{e}a", "")).revision
+        assert changes_of(await client.read()) == [(revision, b"a")]
+
+
+async def test_shutdown_ends_the_stream_as_unavailable(tmp_path):
+    async with serving(tmp_path) as served:
+        client = WatchClient(served.etcd)
+        await client.create(key=b"a")
+        served.node.begin_stop()
+        assert await failure(client.read()) == ("UNAVAILABLE", errors.STOPPED.message)
