@@ -26,6 +26,7 @@ from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.etcd.maintenance import MaintenanceService
+from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.gateway import Gateway, LocalNode
 from kvorum_server.gateway.origin import on_behalf_of
@@ -83,6 +84,7 @@ class EtcdApi:
         kv, lease = KvService(node.config), LeaseService(node.config)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
+            "Watch": WatchService(node).methods,
             "Lease": lease.methods,
             "Cluster": ClusterService(node, guard).methods,
             "Maintenance": MaintenanceService(node, status).methods,
