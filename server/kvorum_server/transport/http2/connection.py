@@ -8,6 +8,7 @@ and enforces deadlines, keepalive and graceful shutdown. Times are monotonic sec
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from kvorum_server.transport.http2.authority import AuthorityRepair
 from kvorum_server.transport.http2.budgets import ReplyBudget, RequestBudget
 from kvorum_server.transport.http2.call import CALL_BYTES, STREAMING, Call, CallContext
 from kvorum_server.transport.http2.engine import (
@@ -68,6 +69,7 @@ class Http2Connection:
     ) -> None:
         self._route = route
         self._engine = start_engine(streams_max)
+        self._authority_repair = AuthorityRepair()
         self._replies = replies
         self.outbox = Outbox(self._engine, replies, wake)
         self._context = CallContext(self._engine, self.outbox, requests)
@@ -90,6 +92,8 @@ class Http2Connection:
         calls in `data`.
         """
         self._context.now, self._silent_ticks = now, 0
+        if self._authority_repair.is_needed:
+            data = self._authority_repair.filter(data)
         started: list[Call] = []
         for offset in range(0, len(data), SLICE_BYTES):
             if self.is_closed:

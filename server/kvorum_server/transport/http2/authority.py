@@ -1,0 +1,71 @@
+"""Repairs the invalid ``:authority`` header that version 3.5.0 of etcd's Go client sends.
+
+That client sends ``#initially=[http://host:port]``, and programs such as CoreDNS 1.8.4 contain it.
+etcd accepts the value, but libnghttp2 resets the stream and ``ngh2`` cannot turn that check off.
+The value is therefore overwritten before libnghttp2 reads it.
+"""
+
+import re
+from typing import Final
+
+from kvorum_server.transport.http2.engine import HEADER_BYTES_MAX
+
+PREFACE_BYTES: Final = 24
+FRAME_HEADER_BYTES: Final = 9
+HEADERS_FRAME: Final = 0x1
+HUFFMAN_FLAG: Final = 0x80
+
+INVALID_AUTHORITY: Final = re.compile(
+    rb"\x41"  # a literal field that is named by entry 1 of HPACK's static table
+    rb"([^\x7f\xff]|[\x7f\xff][\x80-\xff]?[\x00-\x7f])"  # the length of the value
+    rb"(?=#initially=|\xff\xa3\x54\x64\x98\x74\x51\xea)"  # its start, plain or Huffman-coded
+)
+
+
+class AuthorityRepair:
+    """Filters the bytes that a client sends on one HTTP/2 connection."""
+
+    def __init__(self) -> None:
+        self.is_needed = True
+        """False if the first request had no such header. The caller can then skip the filter."""
+        self._is_first_request = True
+        self._pass_bytes = PREFACE_BYTES
+        self._incomplete = b""
+
+    def filter(self, data: bytes) -> bytes:
+        """Return `data` with every such header repaired.
+
+        An incomplete frame header or HEADERS frame is held back and returned by a later call.
+        """
+        buffer, start = bytearray(self._incomplete + data), self._pass_bytes
+        while self.is_needed and start + FRAME_HEADER_BYTES <= len(buffer):
+            length = int.from_bytes(buffer[start : start + 3])
+            end = start + FRAME_HEADER_BYTES + length
+            if buffer[start + 3] == HEADERS_FRAME and length <= HEADER_BYTES_MAX:
+                if end > len(buffer):
+                    break
+                was_invalid = _repair(buffer, start + FRAME_HEADER_BYTES, end)
+                self.is_needed = was_invalid or not self._is_first_request
+                self._is_first_request = False
+            start = end
+        if not self.is_needed:
+            start = len(buffer)
+        self._pass_bytes, self._incomplete = max(start - len(buffer), 0), bytes(buffer[start:])
+        return bytes(buffer[:start])
+
+
+def _repair(buffer: bytearray, start: int, end: int) -> bool:
+    """Overwrite the invalid authority in ``buffer[start:end]``. Return whether there was one."""
+    found = INVALID_AUTHORITY.search(buffer, start, end)
+    if found is None:
+        return False
+    first, *continuation = found[1]
+    length = first & ~HUFFMAN_FLAG
+    length += sum((byte & 0x7F) << 7 * index for index, byte in enumerate(continuation))
+    if found.end() + length > end:
+        return False
+    # The plain replacement is no longer than the decoded original. The server's HPACK table
+    # therefore keeps every entry that the client's table has, and later references stay valid.
+    buffer[found.start(1)] = first & ~HUFFMAN_FLAG
+    buffer[found.end() : found.end() + length] = b"x" * length
+    return True

@@ -1,0 +1,75 @@
+"""The invalid ``:authority`` header of etcd's Go client 3.5.0."""
+
+import pytest
+from hpack import Encoder
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvorum_server.transport.http2.authority import AuthorityRepair
+from tests.kit.http2 import (
+    DATA,
+    END_HEADERS,
+    HEADERS,
+    PREFACE,
+    PROTOCOL_ERROR,
+    frame,
+    message,
+    request_headers,
+)
+from tests.unit.server.transport.http2.link import Link, Node
+
+
+def authority(endpoints: int) -> str:
+    return f"#initially=[{';'.join(['http://127.0.0.1:2379'] * endpoints)}]"
+
+
+def header_block(value: str) -> bytes:
+    return Encoder().encode(request_headers("/unary/echo", [(":authority", value)]))
+
+
+@pytest.mark.parametrize("huffman", [True, False])
+@pytest.mark.parametrize("endpoints", [1, 8, 40])
+def test_calls_succeed_while_the_header_enters_and_leaves_the_hpack_table(
+    node: Node, endpoints: int, huffman: bool
+) -> None:
+    link, encoder = node.connect(), Encoder()
+    for number in range(200):
+        response = link.add_response()
+        more = [(":authority", authority(endpoints)), ("grpc-timeout", f"{1_000 + number}S")]
+        block = encoder.encode(request_headers("/unary/echo", more), huffman=huffman)
+        link.output += frame(HEADERS, END_HEADERS, response.stream_id, block)
+        # The same bytes in a message must arrive unchanged.
+        link.send(response, message(block), end=True)
+        link.exchange()
+        assert (response.status, response.messages) == (0, [block])
+
+
+def test_other_invalid_authority_is_rejected(link: Link) -> None:
+    response = link.call("/unary/echo", more=[(":authority", "#other")])
+    link.exchange()
+    assert response.reset_code == PROTOCOL_ERROR
+
+
+@given(st.lists(st.integers(0, 500), max_size=30))
+def test_result_does_not_depend_on_how_the_input_is_split(cuts: list[int]) -> None:
+    block = header_block(authority(2))
+    headers = frame(HEADERS, END_HEADERS, 1, block)
+    data = PREFACE + (headers + frame(DATA, 0, 1, headers)) * 2
+    whole, repair = AuthorityRepair().filter(data), AuthorityRepair()
+    offsets = sorted(cuts)
+    parts = [data[start:end] for start, end in zip([0, *offsets], [*offsets, None], strict=True)]
+    assert b"".join(map(repair.filter, parts)) == whole
+    assert (len(whole), whole.count(block)) == (len(data), 2)
+
+
+def test_filter_is_not_needed_after_a_valid_first_request() -> None:
+    repair = AuthorityRepair()
+    data = PREFACE + frame(HEADERS, END_HEADERS, 1, header_block("node:7400")) + b"\0\0"
+    assert repair.filter(data) == data
+    assert not repair.is_needed
+
+
+def test_value_that_exceeds_its_frame_is_not_overwritten() -> None:
+    truncated = frame(HEADERS, END_HEADERS, 1, b"\x41\x30#initially=[")
+    data = PREFACE + truncated + frame(DATA, 0, 1, bytes(100))
+    assert AuthorityRepair().filter(data) == data
