@@ -135,7 +135,7 @@ class Logins:
         login method.
         """
         if parsed.HasField("login"):
-            _check_encrypted(caller)
+            check_encrypted(caller)
             identity = await self._verify(parsed.login.user, parsed.login.password, caller.host)
             return identity.name, "password"
         name = caller.names.user
@@ -194,7 +194,7 @@ class Logins:
                 Status.FAILED_PRECONDITION,
                 "auth is not enabled in this cluster: no login is needed",
             )
-        _check_encrypted(caller)
+        check_encrypted(caller)
         self._check_key()
         return await self._verify(name, password, caller.host)
 
@@ -287,7 +287,8 @@ class Logins:
         return await asyncio.to_thread(verify_password, password, known) and has_one
 
 
-def _check_encrypted(caller: RemoteCaller) -> None:
+def check_encrypted(caller: RemoteCaller) -> None:
+    """Raise LoginRejected if a password from `caller` has crossed the network without TLS."""
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRejected(
             Status.FAILED_PRECONDITION,

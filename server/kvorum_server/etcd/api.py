@@ -12,6 +12,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_proto.command_pb2 import Error
 from kvorum_server.clients.logins import Logins
+from kvorum_server.etcd.auth import AuthService
 from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.direct_calls import Binding, RangeCall, WriteCall
@@ -87,6 +88,7 @@ class EtcdApi:
             "Watch": WatchService(node).methods,
             "Lease": lease.methods,
             "Cluster": ClusterService(node, guard).methods,
+            "Auth": AuthService(node.manager, logins).methods,
             "Maintenance": MaintenanceService(node, status).methods,
         }
         self.methods = {

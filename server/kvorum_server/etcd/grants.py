@@ -1,0 +1,54 @@
+"""Converts between etcd's permissions and the grants of kvorum's roles."""
+
+from typing import Final
+
+from kvorum._operations import FIRST_KEY, TO_THE_END
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.etcd.errors import EtcdError, etcd_failure, kvorum_failure
+from kvorum_server.etcd.keyspace import Keyspace
+from kvorum_server.transport.status import Status
+
+INVALID_MANAGEMENT: Final = etcd_failure(Status.INVALID_ARGUMENT, "invalid auth management")
+
+SMALLEST_KEY: Final = b"\x00"
+"""The start of a range of all keys in etcd's API."""
+ACCESS_OF_TYPES: Final = {
+    etcd.Permission.READ: (True, False),
+    etcd.Permission.WRITE: (False, True),
+    etcd.Permission.READWRITE: (True, True),
+}
+"""Whether each permission type allows reading and writing."""
+TYPES_OF_ACCESS: Final = {access: kind for kind, access in ACCESS_OF_TYPES.items()}
+
+
+def grant_of(permission: etcd.Permission, keyspace: Keyspace) -> wire.Grant:
+    """Return the grant that is equivalent to `permission`. Raise EtcdError if it is invalid."""
+    key, end = permission.key, permission.range_end
+    if not key or (end not in (b"", TO_THE_END) and end <= key):
+        raise EtcdError(INVALID_MANAGEMENT)
+    if permission.permType not in ACCESS_OF_TYPES:
+        reason = f"{permission.permType} is not a permission type; use READ, WRITE or READWRITE"
+        raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
+    key, end = keyspace.stored_range(key, end)
+    read, write = ACCESS_OF_TYPES[permission.permType]
+    return wire.Grant(key=key, range_end=end, read=read, write=write)
+
+
+def permission_of(grant: wire.Grant, keyspace: Keyspace) -> etcd.Permission | None:
+    """Return the part of `grant` that covers keys of etcd's API, or None if there is none."""
+    kind = TYPES_OF_ACCESS[grant.read, grant.write]
+    if not grant.range_end:
+        key = keyspace.visible_key(grant.key)
+        return etcd.Permission(permType=kind, key=key) if keyspace.holds(grant.key) else None
+    first, last = keyspace.stored_range(SMALLEST_KEY, TO_THE_END)
+    start, end = max(grant.key, first), grant.range_end
+    if not keyspace.holds(start) or (end != TO_THE_END and end <= start):
+        return None
+    is_open = end == TO_THE_END or (last != TO_THE_END and end >= last)
+    key = keyspace.visible_key(start)
+    return etcd.Permission(
+        permType=kind,
+        key=SMALLEST_KEY if key == FIRST_KEY else key,
+        range_end=TO_THE_END if is_open else keyspace.visible_key(end),
+    )
