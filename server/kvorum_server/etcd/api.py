@@ -16,6 +16,7 @@ from kvorum_server.etcd.auth import AuthService
 from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.direct_calls import Binding, RangeCall, WriteCall
+from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
     STOPPED,
     EtcdError,
@@ -26,7 +27,9 @@ from kvorum_server.etcd.errors import (
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
+from kvorum_server.etcd.lock import LockService
 from kvorum_server.etcd.maintenance import MaintenanceService
+from kvorum_server.etcd.wait_queues import WaitQueues
 from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.gateway import Gateway, LocalNode
@@ -83,10 +86,13 @@ class EtcdApi:
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
         kv, lease = KvService(node.config), LeaseService(node.config)
+        queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
             "Watch": WatchService(node).methods,
             "Lease": lease.methods,
+            "Lock": LockService(kv, queues).methods,
+            "Election": ElectionService(kv, queues).methods,
             "Cluster": ClusterService(node, guard).methods,
             "Auth": AuthService(node.manager, logins).methods,
             "Maintenance": MaintenanceService(node, status).methods,

@@ -1,0 +1,216 @@
+"""The queues behind etcd's locks and elections, in the key layout of its Go client.
+
+A candidate stores the key ``NAME/LEASE``, with the lease id in hexadecimal. The key with the lowest
+create revision under ``NAME/`` is the owner. Every other candidate waits for its predecessor.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+from kvorum import Compacted, KvorumError
+from kvorum._operations import prefix_end
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
+from kvorum_server.etcd.context import (
+    TIMEOUT_SECONDS_MAX,
+    Context,
+    EtcdMethod,
+    M,
+    check_size,
+    parse,
+)
+from kvorum_server.etcd.errors import EtcdError, Failure
+from kvorum_server.etcd.kv import KvService
+from kvorum_server.etcd.lease import LeaseService
+from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.subscription import (
+    EventBatch,
+    EventEncoder,
+    Subscription,
+    has_current_replica,
+)
+
+DEFAULT_TTL_SECONDS: Final = 60
+"""The TTL of the lease that is granted for a candidate without one. It is never renewed."""
+
+
+class _WaitingContext(Context):
+    """Ignores the client's deadline, because a key must still be deleted after that deadline."""
+
+    def timeout(self) -> float:
+        return TIMEOUT_SECONDS_MAX
+
+
+def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
+    """Return the method that passes one request of type `kind` to `handler`, which may wait
+    indefinitely, and sends the message that it returns. The call counts as one watch.
+    """
+
+    async def serve(context: Context) -> None:
+        exchange, requester = context.exchange, context.requester
+        message = await exchange.read() or b""
+        check_size(message, requester)
+        context = _WaitingContext(exchange, requester, context.client, context.keyspace)
+        with requester.limits.watches.hold(requester.connection, requester.identity):
+            response = await handler(context, parse(kind, message))
+        exchange.post(response.SerializeToString())
+
+    return EtcdMethod(serve, is_endless=True)
+
+
+def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
+    """Return the request for the keys in the queue `name`, oldest first. Without a `limit`, it
+    omits the values.
+    """
+    return etcd.RangeRequest(
+        key=name + b"/",
+        range_end=prefix_end(name + b"/"),
+        sort_target=etcd.RangeRequest.CREATE,
+        sort_order=etcd.RangeRequest.ASCEND,
+        limit=limit,
+        keys_only=not limit,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A key in a queue, as of ``revision``."""
+
+    key: bytes
+    lease: int
+    create_revision: int
+    revision: int
+    predecessor: bytes
+    """The key to wait for. It is empty if this candidate is the owner."""
+
+
+class _NextEvents:
+    """A subscriber that keeps the first batch of events, or the error that came instead."""
+
+    def __init__(self) -> None:
+        self.result: asyncio.Future[list[WatchEvent] | KvorumError] = asyncio.Future()
+
+    def can_accept(self, size: int) -> bool:
+        return not self.result.done()
+
+    def deliver(self, batch: EventBatch) -> None:
+        self.result.set_result(batch.events)
+
+    def failed(self, error: KvorumError) -> None:
+        if not self.result.done():
+            self.result.set_result(error)
+
+
+class WaitQueues:
+    """Adds candidates to queues, and waits for changes of their keys."""
+
+    def __init__(self, node: LocalNode, kv: KvService, lease: LeaseService) -> None:
+        self._node = node
+        self._kv = kv
+        self._lease = lease
+        self._encoder = EventEncoder(lambda events: b"")
+
+    async def acquire(
+        self, context: Context, name: bytes, lease: int, value: bytes, *, if_deleted: Failure
+    ) -> Candidate:
+        """Join the queue `name`, and return the candidate once it is the owner.
+
+        Fail with `if_deleted` if its key is deleted first. If the wait fails or is cancelled,
+        delete the key.
+        """
+        # A cancelled write may still be applied, so its result is needed to undo it.
+        joining = asyncio.create_task(self._join(context, name, lease, value))
+        try:
+            candidate = await asyncio.shield(joining)
+            while candidate.predecessor:
+                await self.next_events(
+                    context, candidate.predecessor, b"", candidate.revision, without_puts=True
+                )
+                queue = await self._kv.range(context, candidates_of(name))
+                found = _find(queue.kvs, candidate.key, candidate.lease, queue.header.revision)
+                if found is None:
+                    raise EtcdError(if_deleted)
+                candidate = found
+        except (KvorumError, asyncio.CancelledError):
+            with contextlib.suppress(KvorumError):  # the key is still deleted with its lease
+                await self._leave(context, await joining)
+            raise
+        return candidate
+
+    async def _join(self, context: Context, name: bytes, lease: int, value: bytes) -> Candidate:
+        requester = context.requester
+        requester.limits.start_call(requester.connection, len(name) + len(value))
+        try:
+            if not lease:
+                grant = etcd.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
+                lease = (await self._lease.grant(context, grant)).ID
+            key, request = b"%s/%x" % (name, lease), etcd.TxnRequest()
+            request.success.add(request_put=etcd.PutRequest(key=key, value=value, lease=lease))
+            request.success.add(request_range=candidates_of(name))
+            response = await self._kv.txn(context, request)
+        finally:
+            requester.limits.end_call(requester.connection)
+        queue = response.responses[1].response_range.kvs
+        candidate = _find(queue, key, lease, response.header.revision)
+        assert candidate is not None, "the txn has written the key"
+        return candidate
+
+    async def _leave(self, context: Context, joined: Candidate) -> None:
+        """Delete the key of a call that has failed. `joined` is its state when the call began."""
+        if not joined.predecessor and joined.create_revision < joined.revision:
+            return  # an earlier call has made this lease the owner
+        request = etcd.TxnRequest()
+        # If a retry has written the key again, that call may have acquired the lock already.
+        request.compare.add(key=joined.key, target=etcd.Compare.MOD, mod_revision=joined.revision)
+        request.success.add(request_delete_range=etcd.DeleteRangeRequest(key=joined.key))
+        await self._kv.txn(context, request)
+
+    async def next_events(
+        self, context: Context, key: bytes, end: bytes, after: int, *, without_puts: bool = False
+    ) -> list[WatchEvent]:
+        """Wait for changes of a key range after the revision `after`, and return the first ones.
+        Return an empty list if that part of the history has been compacted.
+        """
+        keyspace, requester, subscriber = context.keyspace, context.requester, _NextEvents()
+        key, end = keyspace.stored_range(key, end)
+        subscription = Subscription(
+            subscriber,
+            WatchCreate(key=key, range_end=end, without_puts=without_puts, origin=requester.origin),
+            {keyspace.group: after + 1},
+            encoder=self._encoder,
+            watches=self._node.watches,
+            remote=context.exchange.caller,
+            identity=requester.identity,
+            caller=context.client.caller,
+        )
+        check_seconds = self._node.config.watch_progress_interval_ms / 2000
+        subscription.attach()
+        try:
+            while not subscriber.result.done():
+                subscription.refresh_positions()
+                subscription.prefer_local_replicas(partial(has_current_replica, self._node.manager))
+                await asyncio.wait([subscriber.result], timeout=check_seconds)
+        finally:
+            subscription.detach()
+        result = subscriber.result.result()
+        if isinstance(result, Compacted):
+            return []
+        if isinstance(result, KvorumError):
+            raise result
+        return result
+
+
+def _find(
+    queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
+) -> Candidate | None:
+    """Return the candidate `key` in `queue`, which was read at `revision`, or None."""
+    predecessor = b""
+    for entry in queue:
+        if entry.key == key:
+            return Candidate(key, lease, entry.create_revision, revision, predecessor)
+        predecessor = entry.key
+    return None
