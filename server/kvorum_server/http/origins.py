@@ -1,4 +1,4 @@
-"""Protects the dashboard against cross-site requests and DNS rebinding.
+"""Protects the dashboard and etcd's JSON gateway against cross-site requests and DNS rebinding.
 
 A browser sends the user's cookie and can reach the user's private network, so requests from other
 origins are rejected. Unknown host names are rejected too, because an attacker could point a name at
@@ -26,7 +26,7 @@ def check_origin(host: str, origin: str, known: Iterable[str]) -> None:
     name = _name_in(host)
     if not (_is_address(name) or name == "localhost" or name in {one.lower() for one in known}):
         raise ForbiddenOrigin(f"unknown host name {name!r}; to allow it, add it to --http-hosts")
-    if origin and urlsplit(origin).netloc.lower() != host.lower():
+    if origin and origin.partition("://")[2].lower() != host.lower():
         raise ForbiddenOrigin(f"cross-origin requests from {origin} are not allowed")
 
 

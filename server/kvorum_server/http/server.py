@@ -11,6 +11,7 @@ from aiohttp.typedefs import Handler
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.http.answers import raise_http_error
+from kvorum_server.http.etcd_gateway import PREFIXES, JsonGateway
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
 from kvorum_server.initial_cluster import split_address
@@ -24,7 +25,8 @@ from kvorum_server.types import OperatorLog
 CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
 """The HTTP connection limit per port, which leaves file descriptors for the log and the state.
 
-Probes count as unauthenticated connections, so they can be evicted.
+Probes count as unauthenticated connections, so they can be evicted. Connections with a running call
+of etcd's JSON gateway have their own limits.
 """
 
 NO_ADDRESS = ("0.0.0.0", 0)
@@ -81,8 +83,8 @@ class HttpServer:
     """Serves HTTP from :meth:`start` until :meth:`close`.
 
     ``checks`` returns the readiness checks. ``metrics`` returns the metrics page and its media type
-    for an ``Accept`` header. ``pages`` are additional routes for the main port. ``authorize``
-    authorizes access to a path, and ``logins`` verifies Basic authentication.
+    for an ``Accept`` header. ``pages`` and ``etcd`` provide additional routes for the main port.
+    ``authorize`` authorizes access to a path, and ``logins`` verifies Basic authentication.
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class HttpServer:
         checks: Callable[[], Sequence[Check]],
         metrics: Callable[[str], tuple[bytes, str]],
         pages: Sequence[web.RouteDef] = (),
+        etcd: JsonGateway | None = None,
         log: OperatorLog,
         authorize: Authorize,
         logins: Logins,
@@ -100,6 +103,7 @@ class HttpServer:
         self._checks = checks
         self._metrics = metrics
         self._pages = pages
+        self._etcd = etcd
         self._log = log
         self._runners: list[web.AppRunner] = []
         self._main_protocol: Callable[[], asyncio.Protocol]
@@ -111,7 +115,7 @@ class HttpServer:
 
         Raise StorageError if the address cannot be bound.
         """
-        self._main_protocol = await self._run([*self._probes(), *self._pages])
+        self._main_protocol = await self._run([*self._probes(), *self._pages], self._etcd)
         if not probe_address:
             return
         probe_protocol = await self._run(self._probes())
@@ -131,6 +135,16 @@ class HttpServer:
         """Return the protocol for a connection accepted by the node's main listener."""
         return self._main_protocol()
 
+    def begin_shutdown(self) -> None:
+        """Reject new calls of etcd's JSON gateway. Running calls continue."""
+        if self._etcd is not None:
+            self._etcd.begin_shutdown()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether all calls of etcd's JSON gateway have ended."""
+        return self._etcd is None or not self._etcd.running
+
     async def close(self) -> None:
         """Close all connections."""
         if self._probe_listener is not None:
@@ -138,17 +152,22 @@ class HttpServer:
         for runner in self._runners:
             await runner.cleanup()
 
-    async def _run(self, routes: Sequence[web.RouteDef]) -> Callable[[], asyncio.Protocol]:
-        """Start an aiohttp application that serves `routes`, and return its asyncio protocol
-        factory. Connections beyond CONNECTIONS_MAX are rejected with status 503.
+    async def _run(
+        self, routes: Sequence[web.RouteDef], etcd: JsonGateway | None = None
+    ) -> Callable[[], asyncio.Protocol]:
+        """Start an aiohttp application that serves `routes` and `etcd`, and return its asyncio
+        protocol factory. Connections beyond CONNECTIONS_MAX are rejected with status 503.
         """
         application = web.Application(middlewares=[self._guard])
-        application.add_routes(routes)
+        application.add_routes(routes if etcd is None else [*routes, *etcd.routes()])
+
+        def connections() -> int:
+            assert runner.server is not None
+            return len(runner.server.connections) - (0 if etcd is None else etcd.running)
 
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
             # Idle keep-alive connections must not use up the slots that probes need.
-            assert runner.server is not None
-            if len(runner.server.connections) > CONNECTIONS_MAX - UNAUTHENTICATED_MAX:
+            if connections() > CONNECTIONS_MAX - UNAUTHENTICATED_MAX:
                 response.force_close()
                 response.headers["Connection"] = "close"
 
@@ -159,24 +178,20 @@ class HttpServer:
             logger=_silent,
             keepalive_timeout=IDLE_SECONDS,
             shutdown_timeout=CLOSE_SECONDS,
+            handler_cancellation=True,  # a watch must end when its client disconnects
         )
         await runner.setup()
         self._runners.append(runner)
         server = runner.server
         assert server is not None
-        return lambda: (
-            server() if len(server.connections) < CONNECTIONS_MAX else OverLimitProtocol()
-        )
+        return lambda: server() if connections() < CONNECTIONS_MAX else OverLimitProtocol()
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Authorize the request. Log an unexpected handler error and return status 500."""
-        connection = connection_of(request)
-        if connection is not None and (reason := connection.check_tls(request.path)):
-            raise web.HTTPUnauthorized(text=f"{reason}\n")
-        await self._authorize(request)
-        if connection is not None:
-            connection.served(request.path)
+        # etcd's JSON gateway authorizes each call under the name of its gRPC method.
+        if request.match_info.http_exception is not None or not request.path.startswith(PREFIXES):
+            await self._authorize(request)
         try:
             return await handler(request)
         except (web.HTTPException, ConnectionError):
@@ -187,6 +202,9 @@ class HttpServer:
 
     async def _authorize(self, request: web.Request) -> None:
         """Authenticate the caller and check the permission that the path requires."""
+        connection = connection_of(request)
+        if connection is not None and (reason := connection.check_tls(request.path)):
+            raise web.HTTPUnauthorized(text=f"{reason}\n")
         caller = caller_of(request)
         if given := password_in(request):
             try:
@@ -198,6 +216,8 @@ class HttpServer:
         if error is not None:
             is_unknown = error.code == UNAUTHENTICATED
             raise_http_error(401 if is_unknown else 403, error.message)
+        if connection is not None:
+            connection.served(request.path)
 
     def _probes(self) -> list[web.RouteDef]:
         return [

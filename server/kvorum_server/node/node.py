@@ -40,6 +40,7 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
 from kvorum_server.http.dashboard import Dashboard
+from kvorum_server.http.etcd_gateway import JsonGateway
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
 from kvorum_server.http.server import HttpServer
@@ -292,6 +293,7 @@ class Node:
             checks=checks,
             metrics=Metrics(self._instruments, lambda: node_status(self), checks).page,
             pages=dashboard.routes(),
+            etcd=JsonGateway(self.etcd, self.config, guard=guard, checks=checks, hosts=self._hosts),
             log=self._log,
             authorize=guard.authorize,
             logins=logins,

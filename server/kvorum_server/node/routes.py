@@ -164,6 +164,12 @@ class Server:
         """
         self.health.stop()
         self.http2.begin_shutdown()
+        self._http.begin_shutdown()
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the gRPC and JSON calls for which a shutdown waits have ended."""
+        return self.http2.is_drained and self._http.is_drained
 
     async def stop(self) -> None:
         """Close all connections."""

@@ -11,7 +11,7 @@ POLL_SECONDS = 0.01
 
 
 async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
-    """Finish the running gRPC calls and transfer the leadership of all groups.
+    """Finish the running gRPC and JSON calls and transfer the leadership of all groups.
 
     This takes at most three quarters of the grace period. The rest is for closing the node.
     """
@@ -20,14 +20,14 @@ async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
     server.begin_shutdown()
     gateway.begin_shutdown()
     # A stopping core rejects requests, and there may be no other node that could serve them.
-    await _wait_until(lambda: server.http2.is_drained, grace / 4)
+    await _wait_until(lambda: server.is_drained, grace / 4)
     core.stop()
     # Without a leader no entry can arrive, so log time gets only a short part of the wait.
     log_time_deadline = loop.time() + config.election_timeout_ms / 1000
 
     def is_done() -> bool:
         has_log_time = manager.has_saved_log_time or loop.time() >= log_time_deadline
-        return has_log_time and not manager.leads and server.http2.is_drained
+        return has_log_time and not manager.leads and server.is_drained
 
     await asyncio.sleep(POLL_SECONDS)  # the core learns of the shutdown in its next turn
     await _wait_until(is_done, grace / 2)

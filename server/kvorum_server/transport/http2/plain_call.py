@@ -20,6 +20,8 @@ TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "pee
 
 RUNNING_MAX = 128
 """Each request uses one of the HTTP server's connections, and probes need some of those too."""
+SMALL_REQUEST_BYTES = 64 << 10
+"""A request of at most this size stops counting as buffered when it leaves the queue."""
 
 
 def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -86,8 +88,9 @@ class PlainQueue:
 class PlainCall(asyncio.Transport):
     """Passes one non-gRPC HTTP/2 request to the HTTP/1.1 server, by acting as its transport.
 
-    It never pauses the HTTP server, so a client that does not read cannot occupy a place in the
-    queue. Every page is complete in memory anyway, and the reply budget accounts for it.
+    Until :meth:`leave_queue`, it never pauses the HTTP server, so a client that does not read
+    cannot occupy a place in the queue. Every page is complete in memory anyway, and the reply
+    budget accounts for it.
     """
 
     def __init__(
@@ -109,6 +112,8 @@ class PlainCall(asyncio.Transport):
         self._response_head: bytes | None = b""
         """The response so far; None once its headers have been sent."""
         self._is_closing = False
+        self._has_flow_control = False
+        self._is_paused = False
 
     def start(self, protocol: asyncio.Protocol, request: bytes) -> None:
         """Pass the encoded HTTP `request` to `protocol`, an asyncio protocol of the HTTP/1.1
@@ -118,6 +123,16 @@ class PlainCall(asyncio.Transport):
         protocol.connection_made(self)
         if not self._is_closing:
             protocol.data_received(request)
+
+    def leave_queue(self) -> None:
+        """Give this request's place to the next one, and pause the response whenever the client
+        reads too slowly. The handler must limit the number of such requests.
+        """
+        self._has_flow_control = True
+        self._queue.remove(self)
+        # Otherwise a long watch would be the first to be evicted, as the oldest request.
+        if self._call.pinned_bytes <= SMALL_REQUEST_BYTES:
+            self._call.pin(-self._call.pinned_bytes)
 
     # --- CallHandler ---
 
@@ -131,9 +146,10 @@ class PlainCall(asyncio.Transport):
         """Do nothing. This is never called, because only streaming requests report a half-close."""
 
     def writable(self) -> None:
-        """Do nothing. This is never called, because an HTTP response does not wait for send
-        capacity.
-        """
+        """Let the HTTP/1.1 server continue a response that was paused."""
+        if self._is_paused and self._protocol is not None:
+            self._is_paused = False
+            self._protocol.resume_writing()
 
     def cancelled(self) -> None:
         """Report a lost connection to the HTTP/1.1 server, because the HTTP/2 call
@@ -156,6 +172,11 @@ class PlainCall(asyncio.Transport):
                 self._call.fail(overloaded("unread responses"))
             self._call.send_headers(response_headers(head))
         self._call.send_body(body)
+        if self._has_flow_control and not (self._is_paused or self._call.can_send(0)):
+            assert self._protocol is not None
+            self._is_paused = True
+            self._protocol.pause_writing()
+            self._call.wait_for_capacity(0)
 
     def close(self) -> None:
         """End the HTTP/2 response, because the HTTP/1.1 server has closed this transport. Reset the

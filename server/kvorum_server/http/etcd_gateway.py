@@ -1,0 +1,214 @@
+"""etcd's JSON gateway: its API as ``POST /v3/...``, and ``/version`` and ``/health``."""
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from kvorum import Busy
+from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.config import Config
+from kvorum_server.etcd.api import EtcdApi, descriptor_of, streaming_of
+from kvorum_server.etcd.errors import (
+    STOPPED,
+    EtcdError,
+    failure_of,
+    failure_of_rejection,
+    kvorum_failure,
+)
+from kvorum_server.etcd.keyspace import ETCD_VERSION
+from kvorum_server.gateway.limits import StreamLimit
+from kvorum_server.http.etcd_exchange import JsonExchange, Signature, error_response, json_response
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin
+from kvorum_server.http.probes import Check
+from kvorum_server.http.requests import connection_of
+from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
+from kvorum_server.transport.http2.budgets import RequestBudget
+from kvorum_server.transport.http2.plain_call import PlainCall
+from kvorum_server.transport.remote_caller import RemoteCaller, token_in
+from kvorum_server.transport.status import Status
+
+PREFIXES: Final = ("/v3/", "/v3beta/")
+PATHS: Final[Mapping[str, str]] = {
+    "kv/range": "etcdserverpb.KV/Range",
+    "kv/put": "etcdserverpb.KV/Put",
+    "kv/deleterange": "etcdserverpb.KV/DeleteRange",
+    "kv/txn": "etcdserverpb.KV/Txn",
+    "kv/compaction": "etcdserverpb.KV/Compact",
+    "watch": "etcdserverpb.Watch/Watch",
+    "lease/grant": "etcdserverpb.Lease/LeaseGrant",
+    "lease/revoke": "etcdserverpb.Lease/LeaseRevoke",
+    "lease/keepalive": "etcdserverpb.Lease/LeaseKeepAlive",
+    "lease/timetolive": "etcdserverpb.Lease/LeaseTimeToLive",
+    "lease/leases": "etcdserverpb.Lease/LeaseLeases",
+    "kv/lease/revoke": "etcdserverpb.Lease/LeaseRevoke",
+    "kv/lease/timetolive": "etcdserverpb.Lease/LeaseTimeToLive",
+    "kv/lease/leases": "etcdserverpb.Lease/LeaseLeases",
+    "cluster/member/add": "etcdserverpb.Cluster/MemberAdd",
+    "cluster/member/remove": "etcdserverpb.Cluster/MemberRemove",
+    "cluster/member/update": "etcdserverpb.Cluster/MemberUpdate",
+    "cluster/member/list": "etcdserverpb.Cluster/MemberList",
+    "cluster/member/promote": "etcdserverpb.Cluster/MemberPromote",
+    "maintenance/alarm": "etcdserverpb.Maintenance/Alarm",
+    "maintenance/status": "etcdserverpb.Maintenance/Status",
+    "maintenance/defragment": "etcdserverpb.Maintenance/Defragment",
+    "maintenance/hash": "etcdserverpb.Maintenance/Hash",
+    "maintenance/hashkv": "etcdserverpb.Maintenance/HashKV",
+    "maintenance/snapshot": "etcdserverpb.Maintenance/Snapshot",
+    "maintenance/transfer-leadership": "etcdserverpb.Maintenance/MoveLeader",
+    "maintenance/downgrade": "etcdserverpb.Maintenance/Downgrade",
+    "auth/enable": "etcdserverpb.Auth/AuthEnable",
+    "auth/disable": "etcdserverpb.Auth/AuthDisable",
+    "auth/status": "etcdserverpb.Auth/AuthStatus",
+    "auth/authenticate": "etcdserverpb.Auth/Authenticate",
+    "auth/user/add": "etcdserverpb.Auth/UserAdd",
+    "auth/user/get": "etcdserverpb.Auth/UserGet",
+    "auth/user/list": "etcdserverpb.Auth/UserList",
+    "auth/user/delete": "etcdserverpb.Auth/UserDelete",
+    "auth/user/changepw": "etcdserverpb.Auth/UserChangePassword",
+    "auth/user/grant": "etcdserverpb.Auth/UserGrantRole",
+    "auth/user/revoke": "etcdserverpb.Auth/UserRevokeRole",
+    "auth/role/add": "etcdserverpb.Auth/RoleAdd",
+    "auth/role/get": "etcdserverpb.Auth/RoleGet",
+    "auth/role/list": "etcdserverpb.Auth/RoleList",
+    "auth/role/delete": "etcdserverpb.Auth/RoleDelete",
+    "auth/role/grant": "etcdserverpb.Auth/RoleGrantPermission",
+    "auth/role/revoke": "etcdserverpb.Auth/RoleRevokePermission",
+    "lock/lock": "v3lockpb.Lock/Lock",
+    "lock/unlock": "v3lockpb.Lock/Unlock",
+    "election/campaign": "v3electionpb.Election/Campaign",
+    "election/proclaim": "v3electionpb.Election/Proclaim",
+    "election/leader": "v3electionpb.Election/Leader",
+    "election/observe": "v3electionpb.Election/Observe",
+    "election/resign": "v3electionpb.Election/Resign",
+}
+KEEP_ALIVE: Final = PATHS["lease/keepalive"]
+
+JSON_OVERHEAD_BYTES: Final = 64 << 10
+"""The allowance for field names and whitespace in one request."""
+
+
+class JsonGateway:
+    """Serves the methods of `api` over HTTP. It authorizes its own requests.
+
+    `checks` returns the node's readiness checks, and `hosts` the host names that browsers may use.
+    """
+
+    def __init__(
+        self,
+        api: EtcdApi,
+        config: Config,
+        *,
+        guard: CallGuard,
+        checks: Callable[[], Sequence[Check]],
+        hosts: Callable[[], Iterable[str]],
+    ) -> None:
+        self._api = api
+        self._config = config
+        self._guard = guard
+        self._checks = checks
+        self._hosts = hosts
+        self._budget = RequestBudget(config.replies_bytes_max // 2 + 2 * config.value_bytes_max)
+        limit = partial(
+            StreamLimit,
+            node=("client_connections_max", config.client_connections_max),
+            user=("user_connections_max", config.user_connections_max),
+        )
+        # The limits are separate, so that watches cannot keep out writes and lease renewals.
+        self._waiting_calls, self._other_calls = limit("JSON watches"), limit("JSON calls")
+        self.running = 0
+        """The number of calls in progress that do not count against the HTTP connection limit."""
+        self._is_stopping = False
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the gateway's routes."""
+        calls = [
+            web.post(prefix + path, partial(self._call, name, self._signature(name)))
+            for path, name in PATHS.items()
+            for prefix in PREFIXES
+            if name in self._api.methods
+        ]
+        return [web.get("/version", self._version), web.get("/health", self._health), *calls]
+
+    def begin_shutdown(self) -> None:
+        """Reject new calls with an error that makes clients try another node."""
+        self._is_stopping = True
+
+    def _signature(self, name: str) -> Signature:
+        method, config = descriptor_of(name), self._config
+        has_request_stream, has_response_stream = streaming_of(name)
+        # The messages of request streams hold at most two keys.
+        content_bytes = 2 * config.key_bytes_max if has_request_stream else config.value_bytes_max
+        return Signature(
+            getattr(etcd, method.input_type.name),
+            getattr(etcd, method.output_type.name),
+            has_request_stream,
+            has_response_stream,
+            request_bytes_max=2 * content_bytes + JSON_OVERHEAD_BYTES,
+        )
+
+    async def _version(self, _: web.Request) -> web.Response:
+        cluster_version = ETCD_VERSION.rpartition(".")[0] + ".0"
+        return json_response({"etcdserver": ETCD_VERSION, "etcdcluster": cluster_version})
+
+    async def _health(self, _: web.Request) -> web.Response:
+        reason = "; ".join(check.failure for check in self._checks() if check.failure)
+        try:
+            self._api.keyspace()
+        except EtcdError as error:
+            reason = reason or error.failure.message
+        status = HTTPStatus.SERVICE_UNAVAILABLE if reason else HTTPStatus.OK
+        return json_response({"health": "false" if reason else "true", "reason": reason}, status)
+
+    async def _call(
+        self, name: str, signature: Signature, request: web.Request
+    ) -> web.StreamResponse:
+        try:
+            caller = self._authorize(name, request)
+            exchange = JsonExchange(request, signature, caller, self._budget)
+            with self._admit(name, caller, request), contextlib.closing(exchange):
+                return await exchange.finish(await self._api.serve(name, exchange))
+        except (EtcdError, Busy) as error:
+            return error_response(failure_of(error))
+
+    def _authorize(self, name: str, request: web.Request) -> RemoteCaller:
+        """Return the caller of `request`. Raise EtcdError if it may not call the method `name`."""
+        connection, headers = connection_of(request), request.headers
+        if connection is None or self._is_stopping:
+            raise EtcdError(STOPPED)
+        # Browsers send Origin with every POST. Other clients may use any host name.
+        if "Origin" in headers:
+            try:
+                check_origin(headers.get("Host", ""), headers["Origin"], self._hosts())
+            except ForbiddenOrigin as forbidden:
+                raise EtcdError(kvorum_failure(Status.PERMISSION_DENIED, str(forbidden))) from None
+        if reason := connection.check_tls(name):
+            raise EtcdError(kvorum_failure(Status.UNAUTHENTICATED, reason))
+        # Cookies and Basic authentication are ignored, because browsers add them automatically.
+        caller = connection.calls(token_in(headers.get("Authorization", "")))
+        if error := self._guard.authorize(name, caller):
+            raise EtcdError(failure_of_rejection(error, caller))
+        connection.served(name)
+        return caller
+
+    @contextlib.contextmanager
+    def _admit(self, name: str, caller: RemoteCaller, request: web.Request) -> Iterator[None]:
+        """Count a call against the gateway's limits instead of those of the HTTP server, which
+        probes and the dashboard need. Raise Busy if a limit is reached.
+        """
+        if requirement_of(name) is NoLogin.PUBLIC:
+            yield  # callers without credentials must not use up the limits of users
+            return
+        is_waiting = self._api.methods[name].is_endless and name != KEEP_ALIVE
+        limit = self._waiting_calls if is_waiting else self._other_calls
+        with limit.hold(caller.address, self._guard.identity(caller)):
+            if isinstance(request.transport, PlainCall):
+                request.transport.leave_queue()
+            self.running += 1
+            try:
+                yield
+            finally:
+                self.running -= 1
