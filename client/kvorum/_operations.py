@@ -462,7 +462,8 @@ def write_txn(target: wire.Txn, txn: Txn, depth: int = 1) -> None:
     for compare in txn.when:
         if not isinstance(compare, Compare):
             raise TypeError(
-                f"'when' must contain conditions such as kv.version(key) == 0, not {compare!r}"
+                "the 'when' argument of a txn must contain conditions such as kv.version(key) == "
+                f"0, not {compare!r}"
             )
         target.compares.append(compare.message)
     for operation in txn.then:

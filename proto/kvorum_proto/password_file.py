@@ -30,5 +30,7 @@ def read_password_from(file: BinaryIO, name: str) -> str:
         raise ValueError(f"cannot read {name}: {error}") from None
     if not password or "\n" in password:
         found = "has several lines" if password else "is empty"
-        raise ValueError(f"{name} {found}; it should hold only the password")
+        raise ValueError(
+            f"cannot read a password: {name} {found}; it should hold only the password"
+        )
     return password

@@ -489,8 +489,8 @@ class Config:
             raise ConfigError(f"etcd_tag is {self.etcd_tag!r}; give the tag without braces")
         if self.entry_commands_max > 1024:
             raise ConfigError(
-                f"entry_commands_max is {self.entry_commands_max}; it must be at most 1024, the "
-                "limit of the session id format"
+                f"entry_commands_max is {self.entry_commands_max}; it must be at most 1024, "
+                "because session ids cannot encode a larger value"
             )
 
     @property
@@ -533,7 +533,7 @@ def _check_tls(config: Config) -> None:
             ("tls_user_san", ""),
         ):
             if getattr(config, name) != default:
-                raise ConfigError(f"{name} requires TLS: also set {', '.join(files)}")
+                raise ConfigError(f"the option {name} requires TLS: also set {', '.join(files)}")
     elif missing:
         raise ConfigError(f"TLS needs {', '.join(files)}: also set {' and '.join(missing)}")
     try:

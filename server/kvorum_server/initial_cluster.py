@@ -149,7 +149,7 @@ def is_wildcard(address: str) -> bool:
 def _parse_member(part: str) -> tuple[str, str]:
     name, equals, address = (piece.strip() for piece in part.partition("="))
     if not equals:
-        raise ConfigError(f"the entry {part!r} must be name=host:port")
+        raise ConfigError(f"the entry {part!r} in the node list must be name=host:port")
     check_name(name)
     split_address(address)
     return name, address

@@ -100,7 +100,10 @@ _ZONE_LENGTH_MAX = 150
 
 def _check_zone(text: str) -> None:
     if len(text) > _ZONE_LENGTH_MAX or not _ZONE.fullmatch(text):
-        raise ConfigError("the value must be a DNS zone name, such as kvorum.internal")
+        raise ConfigError(
+            f"the value must be a DNS zone name of at most {_ZONE_LENGTH_MAX} characters, such as "
+            "kvorum.internal"
+        )
 
 
 _TEXT_CHECKS: Mapping[str, Callable[[str], object]] = {
@@ -128,8 +131,8 @@ class _RawValue:
     origin: str
     value: object
 
-    def invalid(self, expectation: str) -> ConfigError:
-        return ConfigError(f"{self.origin} is {self.value!r}; it must be {expectation}")
+    def invalid(self, problem: str) -> ConfigError:
+        return ConfigError(f"{self.origin} is {self.value!r}; {problem}")
 
 
 def load(
@@ -271,7 +274,10 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
         raise ConfigError(f"{file.origin}: {path} is not TOML: {error}") from None
     for key, value in values.items():
         if isinstance(value, dict):
-            raise ConfigError(f"[{key}] in {path} is a table; put options at the top level")
+            raise ConfigError(
+                f"[{key}] in {path} is a table, but the configuration file does not support TOML "
+                "tables; put options at the top level"
+            )
         if key not in _OPTIONS:
             raise ConfigError(f"{key} in {path} is not an option" + _suggestion(key, _OPTIONS))
     return {key: _RawValue(f"{key} in {path}", value) for key, value in values.items()}
@@ -305,20 +311,22 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
     if _OPTIONS[name].type is int:
         return _convert_amount(name, given)
     if not isinstance(given.value, str):
-        raise given.invalid("a quoted string")
+        raise given.invalid("the value must be a quoted string")
     if _OPTIONS[name].type is Path:
         if not given.value:
-            raise given.invalid("a path")
+            raise given.invalid("the value must be a path")
         return Path(given.value)
     if not given.value and not _OPTIONS[name].default:
         return ""
     if name in CHOICES and given.value not in CHOICES[name]:
-        raise given.invalid(" or ".join(CHOICES[name]))
+        raise given.invalid(f"the value must be {' or '.join(CHOICES[name])}")
     if name in _TEXT_CHECKS:
         try:
             _TEXT_CHECKS[name](given.value)
         except ConfigError as error:
-            raise ConfigError(f"{given.origin} is {given.value!r}: {error}") from None
+            raise ConfigError(
+                f"{given.origin} is {given.value!r}, which is invalid: {error}"
+            ) from None
     return given.value
 
 
@@ -334,7 +342,7 @@ def _convert_amount(name: str, given: _RawValue) -> int:
     factor = {"": 1, **suffixes}.get(amount[2]) if amount else None
     if amount is None or factor is None or (value := int(amount[1]) * factor) < minimum:
         with_suffix = f", with or without {', '.join(suffixes)}" if suffixes else ""
-        raise given.invalid(f"an integer of at least {minimum}{with_suffix}")
+        raise given.invalid(f"the value must be an integer of at least {minimum}{with_suffix}")
     return value
 
 

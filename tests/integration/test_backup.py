@@ -348,7 +348,7 @@ def test_save_and_inspect(
     assert output.out == f"saved 1 item at revision {revision} to {path}, {path.stat().st_size} B\n"
     assert output.err == "", "no progress bar without a terminal"
     assert run(save) == 5
-    assert f"{path} exists; --force replaces it" in capsys.readouterr().err
+    assert f"{path} exists; use --force to replace it" in capsys.readouterr().err
     assert run([*save, "--force", "--output", "json"]) == 0
     answer = json.loads(capsys.readouterr().out)
     assert (answer["items"], answer["revisions"]) == (1, {"1": revision})

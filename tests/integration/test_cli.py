@@ -130,7 +130,8 @@ def test_txn(kvorum: Shell, tmp_path: Path) -> None:
     assert kvorum.json("txn", "--file", str(transfer), code=3)["succeeded"] is False
     transfer.write_text("then\n putt a 1\n")
     assert kvorum("txn", "--file", str(transfer), code=2) == (
-        f"kvorum: {transfer}, line 2: 'putt' is not an operation; use one of put, get, delete, "
+        f"kvorum: syntax error in {transfer}, line 2: 'putt' is not an operation; use one of put, "
+        "get, delete, "
         "scan, incr, txn; did you mean 'put'?\n"
     )
 

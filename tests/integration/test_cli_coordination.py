@@ -75,7 +75,7 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Clust
 def test_lock_holders_run_in_turn_with_increasing_tokens(kvorum: Shell, cluster: Cluster) -> None:
     with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as first:
         token = int(line_of(first))
-        held = f"kvorum: the lock 'nightly' is held by {whoami(first.pid)}\n"
+        held = f"kvorum: cannot acquire the lock 'nightly': it is held by {whoami(first.pid)}\n"
         assert kvorum("lock", "nightly", "--no-wait", "--", "true", code=3) == held
         assert kvorum("lock", "nightly", "--timeout", "2", "--", "true", code=3) == held
         with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as second:
@@ -155,7 +155,9 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     kvorum("queue", "push", "mail", "to: grace")
     work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/env"
     failed = kvorum("queue", "pop", "mail", "--", "sh", "-c", f"{work}; exit 4", code=4)
-    assert failed == "kvorum: the command failed with exit code 4: the job of 'mail' was released\n"
+    assert (
+        failed == "kvorum: the command failed with exit code 4, so the job of 'mail' was released\n"
+    )
     assert (tmp_path / "env").read_text() == f"{job} 1\n"
     assert kvorum("queue", "size", "mail") == "2\n"
     kvorum("queue", "pop", "mail", "--", "sh", "-c", work)
@@ -164,7 +166,7 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     assert kvorum("queue", "pop", "mail") == "to: grace\n"
     assert kvorum("queue", "size", "mail") == "0\n"
     assert kvorum("queue", "pop", "mail", "--timeout", "1", code=1) == (
-        "kvorum: no job arrived in 'mail' for 1 s\n"
+        "kvorum: the wait timed out: no job arrived in 'mail' for 1 s\n"
     )
 
 

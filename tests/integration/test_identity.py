@@ -227,7 +227,7 @@ async def test_auth_enable_rejects_lockouts_and_changes_nothing(
         await root.add_role("admin")
         await root.grant("admin", prefix="app/", read=True, users=["nothing"])
         code, printed = await enable(password("team", right), "team")
-        assert (code, "which nothing would get too" in printed) == (5, True), printed
+        assert (code, "would get them too: nothing;" in printed) == (5, True), printed
         await root.revoke("admin", users=["nothing"])
         assert (await enable(password("team", right), "team"))[0] == 0
     async with cluster.client_of("team") as team:

@@ -137,7 +137,7 @@ def test_blocking_client_reads_tls_environment_variables(
 def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: LocalTls) -> None:
     refused = local.shell("kvorum auth enable --admin boss")
     found = re.search(
-        r"connected as '(.*?)', which is not a user, and would be locked out", refused
+        r"connected as '(.*?)', which is not a user, so enabling auth would lock you out", refused
     )
     assert found is not None, refused
     assert "auth is enabled" in local.shell(f"kvorum auth enable --admin {found[1]}")
@@ -164,7 +164,7 @@ def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
     another = "export KVORUM_TLS_CA=/nowhere/ca.pem KVORUM_TLS_CERTIFICATE=/nowhere/ann.pem"
     assert "4 nodes" in in_shell(f"{another}; kvorum grow 4 --data '{local.data}'")
     refused = up(local.data, "--no-tls")
-    assert "all nodes together: stop it with 'kvorum down --data" in refused
+    assert "is running: stop it with 'kvorum down --data" in refused
     in_shell(f"kvorum down --data '{local.data}'")
     plain = up(local.data, "--no-tls")
     assert "export KVORUM_ENDPOINTS=" in plain, plain

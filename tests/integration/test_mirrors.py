@@ -71,7 +71,9 @@ def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:
             await asyncio.Event().wait()
 
     for timeout in (0, 0.01):
-        with pytest.raises(Locked, match=rf"^the door was locked for {timeout} s$"):
+        with pytest.raises(
+            Locked, match=rf"^the wait timed out: the door was locked for {timeout} s$"
+        ):
             asyncio.run(wait(timeout))
     with pytest.raises(DeadlineExceeded, match="its own"):
         asyncio.run(wait(None, DeadlineExceeded("its own")))

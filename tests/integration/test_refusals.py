@@ -97,7 +97,7 @@ def test_unknown_environment_variable_causes_only_a_warning(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [
-        (["--tick-ms", "soon"], "--tick-ms is 'soon'; it must be an integer of at least 1"),
+        (["--tick-ms", "soon"], "--tick-ms is 'soon'; the value must be an integer of at least 1"),
         ([], "initial_cluster is missing.*--initial-cluster n1=127.0.0.1:7400"),
         (["--initial-cluster", "n2=h:1"], "name is 'n1'; it must be one of those.*: n2"),
         (
@@ -208,7 +208,7 @@ def test_changed_initial_cluster_is_rejected(node: NodeProcess) -> None:
 
 def test_changed_consensus_protocol_is_rejected(node: NodeProcess) -> None:
     node.start("--consensus", "paxos")
-    line = f"consensus is paxos, but the cluster of {node.data} has raft, which cannot be changed"
+    line = f"consensus is paxos, but the cluster stored in {node.data} was created with raft"
     assert line in startup_error(node)
 
 

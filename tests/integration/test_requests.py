@@ -97,7 +97,10 @@ async def malformed_commands_are_typed(channel: grpc.aio.Channel) -> None:
 async def assert_invalid_calls_are_rejected(channel: grpc.aio.Channel) -> None:
     for request, reason in (
         (frame(put(b"k", b"v"), cluster_id=b"another"), "check the endpoints"),
-        (frame(put(b"k", b"v"), wire_version=7), "client wire version 7; this node speaks 1"),
+        (
+            frame(put(b"k", b"v"), wire_version=7),
+            "wire version 7, but this node supports only version 1",
+        ),
         (b"\xff", "not a valid ClientFrame"),
     ):
         with pytest.raises(grpc.aio.AioRpcError, match=reason) as refused_call:

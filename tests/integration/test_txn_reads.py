@@ -114,7 +114,7 @@ async def test_truncated_get_with_compacted_history_reports_the_write(level_4: C
 async def test_truncated_get_between_two_writes_of_its_key_raises(level_4: Cluster) -> None:
     async with level_4.client() as kv:
         await kv.put("a", A)
-        with pytest.raises(UnknownOutcome, match="cannot be fetched from the history"):
+        with pytest.raises(UnknownOutcome, match="cannot be fetched afterwards"):
             await kv.txn(
                 then=[Get("a"), Txn(then=[Put("b", B)]), Get("b"), Txn(then=[Delete("b")])]
             )

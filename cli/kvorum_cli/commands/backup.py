@@ -95,7 +95,9 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
     if file.exists() and not file.is_file():
         raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
     if file.exists() and not force:
-        raise Stop(Exit.REFUSED, f"{file} exists; --force replaces it")
+        raise Stop(
+            Exit.REFUSED, f"{file} exists; use --force to replace it, or choose another path"
+        )
     part = file.with_name(f".{file.name}.{os.getpid()}.part")
     try:
         summary = _save(file, part, source, without)

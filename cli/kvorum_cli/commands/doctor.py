@@ -118,7 +118,7 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
     status = await client.cluster_status(activity=True)
     if not status.nodes:
         reasons = "; ".join(reason for _, reason in status.unreachable)
-        raise Unavailable(f"no node answers: {reasons}")
+        raise Unavailable(f"no node answers the status request: {reasons}")
     try:
         transactions = await client.transactions() if await _may_list_transactions(client) else ()
     except KvorumError:  # no quorum, which the status already reports

@@ -109,7 +109,7 @@ async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator
         if reporter is not None:
             reporter.cancel()
     if not is_ours:
-        raise Stop(Exit.CONFLICT, f"{title} is held by {await _holder(wanted)}")
+        raise Stop(Exit.CONFLICT, f"cannot acquire {title}: it is held by {await _holder(wanted)}")
     try:
         yield wanted
     finally:

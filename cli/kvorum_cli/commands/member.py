@@ -229,9 +229,9 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"{name} names both a member and its pending replacement, and at feature level "
-                f"{membership.level} this command would remove both; raise the level first "
-                "('kvorum cluster level')",
+                f"{name} names both a member and the node that will replace it, and at the "
+                f"cluster's feature level ({membership.level}) this command would remove both; "
+                "raise the level first with 'kvorum cluster level'",
             )
         await client.remove_member(name)
         return is_expected
@@ -343,7 +343,10 @@ async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Me
     if expected and name in coming:
         return Member(0, name, coming[name].address)
     if name in coming:
-        raise Stop(Exit.REFUSED, f"{name} has not joined yet; start it, or remove it")
+        raise Stop(
+            Exit.REFUSED,
+            f"node {name} was added to the cluster but has not joined yet; start it, or remove it",
+        )
     names = sorted(present)
     near = difflib.get_close_matches(name, names, n=2, cutoff=0.5)
     hint = f"did you mean {' or '.join(map(repr, near))}?" if near else f"members: {_list(names)}"
@@ -361,7 +364,9 @@ def _named_groups(groups: list[int]) -> str:
 def _check_address(address: str) -> None:
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536 or "," in address:
-        raise click.UsageError(f"{address!r} must be host:port")
+        raise click.UsageError(
+            f"the address {address!r} must be host:port, with a port from 1 to 65535"
+        )
 
 
 # --- Output ---
@@ -464,8 +469,8 @@ async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> No
         if loop.time() > deadline:
             raise Stop(
                 Exit.UNAVAILABLE,
-                f"{name} does not lead {_named_groups(missing)} yet: it may be behind or down; "
-                "'kvorum status' shows it",
+                f"{name} does not lead {_named_groups(missing)} yet: the node may be down or "
+                "behind the current leader; check its state with 'kvorum status'",
             )
         line.show(f"waiting for {name} to lead {_named_groups(missing)}")
         for group in missing:

@@ -46,7 +46,9 @@ def ring(key: str | None, svg: Path | None) -> None:
     replicas. Exits with 4 if no node responds.
     """
     if key is not None and svg is not None:
-        raise click.UsageError("--svg draws all partitions: omit KEY")
+        raise click.UsageError(
+            "--svg draws all partitions and cannot be used with KEY: omit KEY or --svg"
+        )
     if key is not None:
         _show_key(key)
         return

@@ -93,7 +93,7 @@ def txn(file: str) -> None:
     try:
         program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name))
     except TxnSyntaxError as error:
-        raise Stop(Exit.USAGE, f"{name}, line {error.line}: {error}") from None
+        raise Stop(Exit.USAGE, f"syntax error in {name}, line {error.line}: {error}") from None
     result = call(lambda client: _apply(client, program))
     if settings().json:
         write_json(json_result(program, result))

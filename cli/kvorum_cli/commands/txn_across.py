@@ -68,13 +68,16 @@ def check_operation(operation: Operation, reason: str) -> None:
         case _:
             problem = "a nested txn"
     if reason == SPREAD:
-        remedy = f"{problem} cannot span them; give the keys a common {{tag}}, or leave it out"
-    else:
-        remedy = (
-            f"{problem} is supported only within the limits of one txn; "
-            "split the txn, or leave it out"
+        raise Stop(
+            Exit.REFUSED,
+            f"txn: the keys are in several partitions, and {problem} cannot span them; give the "
+            "keys a common {tag}, or leave it out",
         )
-    raise Stop(Exit.REFUSED, f"txn: {reason}, and {remedy}")
+    raise Stop(
+        Exit.REFUSED,
+        f"txn: {reason}, and {problem} is supported only within the limits of one txn; split the "
+        "txn, or leave it out",
+    )
 
 
 def holds(compare: Compare, item: Item | None) -> bool:

@@ -94,7 +94,7 @@ class Statement:
     def take(self, what: str) -> Word:
         """Consume and return the next word. `what` names it in the error if it is missing."""
         if not self.words:
-            raise self.error(f"{what} is missing at the end of the line")
+            raise self.error(f"incomplete statement: {what} is missing at the end of the line")
         return self.words.pop(0)
 
     def take_keyword(self, keyword: str) -> bool:
@@ -108,15 +108,15 @@ class Statement:
         """Consume the next word and return it as an integer."""
         word = self.take(what)
         if not _INTEGER.fullmatch(word.keyword):
-            raise self.error(f"{what} is {word.text!r}; it must be an integer")
+            raise self.error(f"{what} is {word.text!r}, but must be an integer")
         return int(word.text)
 
     def end(self) -> None:
         """Raise a syntax error if this input line still has unparsed words."""
         if self.words:
             raise self.error(
-                f"{self.words[0].text!r} is not expected here; quote a key or value that contains "
-                "spaces"
+                f"the word {self.words[0].text!r} is not expected after the end of the statement; "
+                "quote a key or value that contains spaces"
             )
 
 
@@ -243,7 +243,9 @@ def _suggestion(word: str, candidates: Iterable[str]) -> str:
 
 def _begin_heading(draft: _Draft, heading: str, statement: Statement) -> None:
     if heading in draft.seen:
-        raise statement.error(f"{heading!r} appears twice in this txn")
+        raise statement.error(
+            f"the line {heading!r} appears twice in this txn; merge the two sections"
+        )
     if heading == "when" and draft.seen:
         raise statement.error("'when' must come before 'then' and 'else'")
     draft.seen.append(heading)
@@ -272,7 +274,8 @@ def _condition(statement: Statement) -> Compare:
         return version == 0 if name == "absent" else version > 0
     if name in _OPERATIONS:
         raise statement.error(
-            f"{name!r} is not a condition but an operation; add the line 'then' before it"
+            f"{name!r} is an operation, but is in the txn's list of conditions; add the line "
+            "'then' before it"
         )
     if name not in _FIELDS:
         candidates = (*_FIELDS, "exists", "absent", *_HEADINGS)
@@ -284,7 +287,8 @@ def _condition(statement: Statement) -> Compare:
     relation = statement.take("the relation").keyword
     if relation not in _RELATIONS:
         raise statement.error(
-            f"the key must be followed by one of {' '.join(_RELATIONS)}; write '{name} KEY = ...'"
+            f"in a condition, the key must be followed by one of {' '.join(_RELATIONS)}; write "
+            f"'{name} KEY = ...'"
         )
     operand = (
         statement.take("the value").data

@@ -129,8 +129,8 @@ def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
         rest = f"; 'kvorum up --detach{option}' starts the others" if missing else ""
         raise Stop(
             Exit.REFUSED,
-            f"the cluster in {cluster.directory} is already running: {names}; 'kvorum "
-            f"down{option}' stops it{rest}",
+            f"the cluster in {cluster.directory} is already running: {names}; to stop it, run "
+            f"'kvorum down{option}'{rest}",
         )
     return missing
 

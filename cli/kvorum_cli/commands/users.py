@@ -120,7 +120,10 @@ def passwd(name: str | None, none: bool, file: str | None) -> None:
     if name is None:
         name = call(lambda client: client.whoami()).user
         if not name:
-            raise click.UsageError("your credentials name no user; give NAME or --user")
+            raise click.UsageError(
+                "cannot tell whose password to change, because your credentials name no user; give "
+                "NAME or --user"
+            )
     password = None if none else _new_password(name, file)
     call(lambda client: client.set_password(name, password), name)
     _print_result(f"password of {name} {'removed' if none else 'changed'}", {"changed": name})
@@ -283,7 +286,9 @@ def _permission_arguments(
     if given and not read and not write:
         read = write = True
     if not (given or read or write or capabilities or users):
-        raise click.UsageError("no permission was specified: give keys, a capability or a user")
+        raise click.UsageError(
+            "no permission was specified: give a key or key range, a capability, or a user"
+        )
     return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
 
 
@@ -399,8 +404,8 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
         raise Stop(
             Exit.REFUSED,
             f"you are connected as {name!r}, which is not "
-            f"{'an administrator' if is_user else 'a user'}, "
-            f"and would be locked out; run 'kvorum auth enable --admin {name}'",
+            f"{'an administrator' if is_user else 'a user'}, so enabling auth would lock you out; "
+            f"run 'kvorum auth enable --admin {name}'",
         )
     if admin is not None:
         await _check_nodes(client)
@@ -443,9 +448,9 @@ def _check_admin_role(accounts: Accounts, admin: str) -> None:
     if others and not is_complete:
         raise Stop(
             Exit.REFUSED,
-            f"--admin gives the role {ADMIN!r} all permissions, which {shorten(', '.join(others))} "
-            f"would get too; run 'kvorum role revoke {ADMIN} --from USER' first, or grant "
-            "permissions yourself and omit --admin",
+            f"--admin gives the role {ADMIN!r} all permissions, but other users have that role and "
+            f"would get them too: {shorten(', '.join(others))}; run 'kvorum role revoke {ADMIN} "
+            "--from USER' first, or grant permissions yourself and omit --admin",
         )
 
 
@@ -544,9 +549,8 @@ def whoami() -> None:
     if identity.auth_enabled and not identity.user:
         raise Stop(
             Exit.REFUSED,
-            "auth is enabled and your credentials do not identify a user; "
-            "give --user, or the certificate "
-            "of a user",
+            "auth is enabled and your credentials do not identify a user; give --user, or connect "
+            "with the certificate of a user",
         )
     answer: dict[str, object] = {
         "user": identity.user,

@@ -53,7 +53,11 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
             write_line(f"group {comparison.group}: {comparison.finding}")
     differing = [str(comparison.group) for comparison in found if comparison.differs]
     if differing:
-        raise Stop(Exit.CONFLICT, f"replicas differ in group {', '.join(differing)}")
+        raise Stop(
+            Exit.CONFLICT,
+            f"replicas differ in group {', '.join(differing)}: they do not store the same data; "
+            "see docs/operate/backup-and-repair.md",
+        )
     undecided = [str(comparison.group) for comparison in found if not comparison.has_quorum]
     if undecided:
         raise Stop(

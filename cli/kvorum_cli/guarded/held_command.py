@@ -123,7 +123,7 @@ async def run_while_held(
                 code = await running.run(held, variables(held))
                 if code and must_succeed:
                     raise Stop(
-                        code, f"the command failed with exit code {code}: {name} was released"
+                        code, f"the command failed with exit code {code}, so {name} was released"
                     )
                 return code
         except asyncio.CancelledError:

@@ -231,9 +231,9 @@ class LocalCluster:
             if foreign:
                 raise Stop(
                     Exit.REFUSED,
-                    f"{directory} holds {', '.join(foreign)} but no {MANIFEST}, so 'kvorum up' "
-                    "would reuse node directories that it does not know: choose another --data, "
-                    "or move these away",
+                    f"{directory} holds the node directories {', '.join(foreign)} but no "
+                    f"{MANIFEST} that describes their cluster: choose another --data, or move "
+                    "these directories away",
                 )
         else:
             wanted.check(manifest, directory)
@@ -257,8 +257,8 @@ class LocalCluster:
         if self.running():
             raise Stop(
                 Exit.REFUSED,
-                f"the cluster in {self.directory} is running, and TLS must change on all nodes "
-                f"together: stop it with 'kvorum down{self.data_option}', then start it {how} TLS",
+                f"cannot turn TLS on or off while the cluster in {self.directory} is running: stop "
+                f"it with 'kvorum down{self.data_option}', then start it {how} TLS",
             )
 
     @property
@@ -548,8 +548,9 @@ def load_manifest(directory: Path) -> Manifest | None:
         if content["format"] != FORMAT:
             raise Stop(
                 Exit.REFUSED,
-                f"{path} has format {content['format']}, but this kvorum supports only format "
-                f"{FORMAT}: use the kvorum version that wrote the file",
+                f"the cluster manifest {path} has format version {content['format']}, but this "
+                f"kvorum supports only version {FORMAT}: use the kvorum release that wrote the "
+                "file",
             )
         nodes, lost = (
             tuple(

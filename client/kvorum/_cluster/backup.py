@@ -252,7 +252,8 @@ class _Backup:
                     if time.monotonic() >= deadline:
                         if isinstance(error, WrongGroup):
                             raise Unavailable(
-                                f"partitions kept moving between nodes during the backup: {error}"
+                                "the backup timed out because partitions kept moving between nodes "
+                                f"({error}); start it again when the moves have finished"
                             ) from None
                         raise
                     await asyncio.sleep(PAUSE_SECONDS)

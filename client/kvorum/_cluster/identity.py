@@ -70,8 +70,8 @@ class IdentityMethods(KeyValue):
             if loop.time() >= deadline:
                 reasons = "; ".join(f"{address} {broken}" for address, broken in failures.items())
                 raise Unavailable(
-                    "no endpoint could serve whoami, the request for the client's user name and "
-                    f"permissions: {reasons}"
+                    "cannot get the client's user name and permissions (whoami) from any endpoint: "
+                    f"{reasons}"
                 )
 
 

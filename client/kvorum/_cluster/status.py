@@ -158,7 +158,7 @@ async def node_status(
     try:
         response = await request(dial, endpoint, "Cluster/Status", question, timeout)
     except StreamBroken as broken:
-        raise failure_of(broken, f"{endpoint} gave no status: {broken}") from None
+        raise failure_of(broken, f"the node at {endpoint} gave no status: {broken}") from None
     return _node(endpoint, wire.StatusResponse.FromString(response))
 
 
@@ -258,7 +258,10 @@ async def compare_states(
         if loop.time() >= deadline:
             group = min(groups - found.keys(), default=0)
             reason = "gave no result" if group in leaders else "has no leader"
-            raise Unavailable(f"group {group} {reason} within {wait_timeout:g} s; try again")
+            raise Unavailable(
+                f"cannot compare the replicas: group {group} {reason} within {wait_timeout:g} s; "
+                "try again"
+            )
         await asyncio.sleep(COMPARE_POLL_SECONDS)
 
 

@@ -387,7 +387,8 @@ def _grants(
     if key is None and start is None and end is None and prefix is None:
         if read or write:
             raise InvalidRequest(
-                "read and write permissions require keys; give a key, a prefix, or start and end"
+                "read and write permissions must name the keys that they apply to; give a key, a "
+                "prefix, or start and end"
             )
         return []
     if not read and not write:
@@ -405,25 +406,26 @@ def _check_granted(change: ChangeRole, known: Accounts) -> None:
     _check_known("role", change.name, list(roles))
     role = roles[change.name]
 
-    def lacks(what: str) -> InvalidRequest:
-        return InvalidRequest(
-            f"the role {role.name!r} has no {what}; 'kvorum role list' shows what it has"
-        )
+    def not_granted(problem: str) -> InvalidRequest:
+        return InvalidRequest(f"{problem}; 'kvorum role list' shows what it has")
 
     for revoked in change.revoked:
         same = [one for one in role.grants if _is_range(one.key, one.range_end, revoked)]
         if not same:
-            raise lacks("grant of exactly this range")
+            raise not_granted(
+                f"the role {role.name!r} has no grant of exactly this range to revoke"
+            )
         if not any((one.read and revoked.read) or (one.write and revoked.write) for one in same):
-            raise lacks(f"permission to {'read' if revoked.read else 'write'} this range")
+            access = "read" if revoked.read else "write"
+            raise not_granted(f"the role {role.name!r} has no permission to {access} this range")
     for capability in change.capabilities_revoked:
         if capability not in role.capabilities:
-            raise lacks(f"capability {capability!r}")
+            raise not_granted(f"the role {role.name!r} has no capability {capability!r}")
     users = {user.name: user for user in known.users}
     for name in change.users_removed:
         _check_known("user", name, list(users))
         if role.name not in users[name].roles:
-            raise lacks(f"user {name!r}")
+            raise not_granted(f"the role {role.name!r} has no user {name!r}")
 
 
 def _is_range(key: bytes, range_end: bytes, other: Grant) -> bool:
@@ -433,7 +435,7 @@ def _is_range(key: bytes, range_end: bytes, other: Grant) -> bool:
 def _check_known(kind: str, name: str, names: Sequence[str]) -> None:
     if name not in names:
         known = ", ".join(sorted(names)) or "none"
-        raise InvalidRequest(f"no {kind} is named {name!r}; there are: {known}")
+        raise InvalidRequest(f"no {kind} is named {name!r}; the existing {kind}s are: {known}")
 
 
 async def _hashed(password: str) -> PasswordHash:

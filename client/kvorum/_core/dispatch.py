@@ -256,13 +256,18 @@ class Dispatcher:
         for replies in frame.replies[:]:
             numbers, results = replies.ids[:], replies.results[:]
             if len(numbers) != len(results):
-                raise ProtocolViolation("sent different numbers of results and request ids")
+                raise ProtocolViolation(
+                    "the node sent a response with different numbers of results and request ids"
+                )
             to_resend: list[Request] = []
             served: dict[Route, None] = {}
             for number, result in zip(numbers, results, strict=True):
                 call = in_flight.pop(number, None)
                 if call is None:
-                    raise ProtocolViolation(f"responded to request {number}, which was never sent")
+                    raise ProtocolViolation(
+                        f"the node responded to request {number}, which was never sent on this "
+                        "connection"
+                    )
                 arm = result.WhichOneof("result")
                 if arm == call.arm:
                     served[call.route] = None
@@ -275,7 +280,8 @@ class Dispatcher:
                     continue
                 if arm != "error":
                     raise ProtocolViolation(
-                        f"the node sent a result of type {arm} for a request of type {call.arm}"
+                        f"the node sent a result of type {arm}, which does not match the request's "
+                        f"type {call.arm}"
                     )
                 call.drop_carrier(link)
                 if self._handle_rejection(call, link, result.error, now):

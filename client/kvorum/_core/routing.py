@@ -82,9 +82,9 @@ class RoutingTable:
             expected = partition.token_last + 1
         if expected != TOKENS:
             raise InvalidRequest(
-                f"the cluster's partition table (version {table.version}) has no partition for "
-                f"key hashes from {expected} on, which this client does not support; use a newer "
-                "client"
+                f"the cluster's partition table (version {table.version}) assigns no partition to "
+                f"key hashes of {expected} and above; this client does not support such a table, "
+                "so use a newer client"
             )
         self._firsts = [partition.token_first for partition in partitions]
         self._groups = [partition.group for partition in partitions]

@@ -91,7 +91,10 @@ class WatchRegistry:
         if (size := max(create.ByteSize() for create in creates)) > REQUEST_BYTES_MAX:
             raise too_large("watch", size)
         if self._feeds + len(creates) > FEEDS_MAX:
-            raise Busy(f"{self._feeds} watches are open in this client; close some of them")
+            raise Busy(
+                f"this client has reached its limit of open watches ({self._feeds} watches are "
+                "open); close some of them"
+            )
         reader = Reader()
         reader.feeds = tuple(Feed(create, reader, now) for create in creates)
         self._readers[reader] = None

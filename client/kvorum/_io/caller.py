@@ -267,7 +267,7 @@ class Caller:
         is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
         # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
         if is_partial and type(error) in (Unavailable, DeadlineExceeded):
-            raise partly_applied(call.request, error) from error
+            raise partly_applied(f"{call.request} was applied only in part", error) from error
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
@@ -321,9 +321,9 @@ def first_error(errors: Sequence[BaseException]) -> BaseException:
     return next((error for error in errors if isinstance(error, UnknownOutcome)), errors[0])
 
 
-def partly_applied(request: str, error: BaseException) -> UnknownOutcome:
+def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
     """Return the error for a request of which one command succeeded and another one failed."""
-    return UnknownOutcome(f"{request} was applied only in part; the rest failed: {error}")
+    return UnknownOutcome(f"{problem}; the rest failed: {error}")
 
 
 def ignore_error(future: "asyncio.Future[Any]") -> None:

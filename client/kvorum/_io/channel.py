@@ -154,7 +154,9 @@ class Stream:
         assert self._stream is not None, "a stream is written before it is read"
         frame = await self._stream.read()
         if frame is None:
-            raise StreamBroken("the node ended the stream")
+            raise StreamBroken(
+                "the node ended the stream while the client was waiting for a message"
+            )
         return frame
 
     async def close(self) -> None:
@@ -186,9 +188,9 @@ async def request(dial: Dial, address: str, method: str, message: bytes, timeout
             async with contextlib.aclosing(responses(dial, address, method, message)) as answers:
                 return await anext(answers)
     except TimeoutError:
-        raise StreamBroken("did not answer in time") from None
+        raise StreamBroken("request timed out: the node did not answer in time") from None
     except StopAsyncIteration:
-        raise StreamBroken("the node ended the stream") from None
+        raise StreamBroken("the node ended the stream without sending a response") from None
 
 
 async def responses(

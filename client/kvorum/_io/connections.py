@@ -133,7 +133,10 @@ class Connections:
             await self._lookups.finish()
         addresses = self._dispatcher.addresses()
         if not addresses:
-            raise Unavailable(f"no endpoint is known: {self._dispatcher.describe()}")
+            raise Unavailable(
+                "no endpoint is known, so the client has no node to connect to: "
+                f"{self._dispatcher.describe()}"
+            )
         return addresses
 
     async def close(self) -> None:

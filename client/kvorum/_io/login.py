@@ -138,7 +138,9 @@ class Login:
                     return claim_of(self.user)
                 response = await self._send_password(address, dial)
         except TimeoutError:
-            raise StreamBroken("did not respond to the login request in time") from None
+            raise StreamBroken(
+                "login timed out: the node did not respond to the login request in time"
+            ) from None
         except StreamBroken as broken:
             if broken.status not in (AUTH_DISABLED, UNIMPLEMENTED) or "TLS" in str(broken):
                 raise
@@ -198,7 +200,7 @@ async def _call(address: str, dial: DialPlain, method: str, request: Message, ki
         await stream.write(request.SerializeToString())
         return kind.FromString(await stream.read() or b"")
     except DecodeError:
-        raise StreamBroken("sent an invalid login response") from None
+        raise StreamBroken("login failed: the node sent an invalid login response") from None
     finally:
         await stream.close()
 

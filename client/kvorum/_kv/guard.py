@@ -103,4 +103,7 @@ class LossGuard:
 
     def failure(self) -> KvorumError:
         """Return the exception that reports the lost lock or lease."""
-        return self._error(f"{self._name} was lost: {self._reason or self.lost.reason()}")
+        return self._error(
+            f"{self._name} was lost: {self._reason or self.lost.reason()}; this client no longer "
+            "holds it"
+        )

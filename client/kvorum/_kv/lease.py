@@ -135,7 +135,10 @@ class Lease:
         if self.lost.is_set():
             raise self._guard.failure()
         if not self._is_open:
-            raise InvalidRequest("the lease is not open; use it inside its 'async with' block")
+            raise InvalidRequest(
+                "the lease is not open: its 'async with' block has not started or has ended; use "
+                "the lease inside that block"
+            )
         return self._id
 
     async def _grant_part(self, group: int) -> None:

@@ -54,7 +54,9 @@ class LeaseMethods(KeyValue):
         error = first_error(errors)
         # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
         if granted and not await request.revoke(lease, granted):
-            raise partly_applied(f"the grant of lease {lease}", error) from error
+            raise partly_applied(
+                f"lease {lease} was granted in only some of the partitions", error
+            ) from error
         raise error
 
     async def keep_alive(self, lease: int, *, timeout: float | None = None) -> float:
@@ -92,7 +94,8 @@ class LeaseMethods(KeyValue):
             )
         if errors:
             error = first_error(errors)
-            raise partly_applied(f"the renewal of lease {lease}", error) if renewed else error
+            problem = f"lease {lease} was renewed in only some of the partitions"
+            raise partly_applied(problem, error) if renewed else error
         if not renewed:
             raise LeaseNotFound(f"there is no lease {lease}; it has expired or was revoked")
         return min(renewed.values()) / 1000
@@ -123,7 +126,8 @@ class LeaseMethods(KeyValue):
         deleted, errors = await _Broadcast(self._caller, timeout).send(command, LEASE_REVOKE)
         if failures := [error for error in errors if not isinstance(error, LeaseNotFound)]:
             error = first_error(failures)
-            raise partly_applied(f"the revocation of lease {lease}", error) if deleted else error
+            problem = f"lease {lease} was revoked in only some of the partitions"
+            raise partly_applied(problem, error) if deleted else error
         if not deleted:
             raise errors[0]
         return sum(deleted.values())
@@ -282,6 +286,8 @@ class _Broadcast:
         try:
             info, _ = await self._caller.query(route, query, LEASE, self._remaining())
         except KvorumError as error:
-            raise partly_applied(f"the renewal of lease {lease}", error) from error
+            raise partly_applied(
+                f"lease {lease} was renewed in only some of the partitions", error
+            ) from error
         # A put with a ttl creates a private lease in the partition of its key only.
         return info is None or not info.private

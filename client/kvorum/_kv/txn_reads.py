@@ -82,22 +82,24 @@ async def complete_reads(
             (counts if read.range_end else gets).append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
-                f"txn was applied at revision {response.revision}, but its results exceed one "
-                f"page and the value that it read from {read.key!r} cannot be fetched from the "
-                "history; do not retry it"
+                f"txn was applied at revision {response.revision}, so do not retry it; its results "
+                f"were too large for one response, and the value that it read from {read.key!r} "
+                "cannot be fetched afterwards"
             )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):
             await _repeat(caller, route, gets[first : first + CONCURRENT_READS], deadline)
             if bytes_max is not None and response.ByteSize() > bytes_max:
-                raise LimitExceeded(f"the results of the txn exceed {bytes_max} bytes")
+                raise LimitExceeded(
+                    f"the results of the txn exceed {bytes_max} bytes; read fewer keys in one txn"
+                )
     except KvorumError as error:
         if not writes:
             raise
         # Every other error class guarantees that nothing was written.
         raise UnknownOutcome(
-            f"txn was applied at revision {response.revision}, but its results are incomplete; "
-            f"do not retry it, read the keys at revision {response.revision - 1}: {error}"
+            f"txn was applied at revision {response.revision}, but its results are incomplete "
+            f"({error}); do not retry it, read the keys at revision {response.revision - 1} instead"
         ) from error
     for count in counts:
         with suppress(KvorumError):  # the result still reports that it is truncated

@@ -146,8 +146,8 @@ class Watch:
         assert self._pump is not None, "a started watch has a pump"
         if self._pump.loop.is_closed():
             raise WrongLoop(
-                "the event loop of this watch is closed; "
-                "start a new watch with from_revision=watch.places"
+                "the event loop of this watch is closed; to continue from the same position, start "
+                "a new watch with from_revision=watch.places"
             )
         return self._reader, self._pump
 
@@ -171,7 +171,8 @@ class Watch:
         if set(begins) != set(groups):
             raise InvalidRequest(
                 f"from_revision has revisions for groups {set(begins)}, but the watch covers "
-                f"groups {set(groups)}; give one revision for each of these"
+                f"groups {set(groups)}; give exactly one revision for each group that the watch "
+                "covers"
             )
         if min(begins.values()) < 1:
             raise InvalidRequest(f"from_revision is {given}; the first revision is 1")
@@ -449,8 +450,8 @@ def _as_places(given: Any) -> dict[int, int]:
         return {int(group): index(revision) for group, revision in dict(given).items()}
     except (TypeError, ValueError):
         raise InvalidRequest(
-            f"from_revision is {given!r}; it must be a revision, or the revisions per partition "
-            "that Watch.places returns"
+            f"from_revision is {given!r}; it must be a revision, or a mapping from partition to "
+            "revision such as the value of Watch.places"
         ) from None
 
 

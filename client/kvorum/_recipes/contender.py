@@ -115,7 +115,10 @@ async def contend(
         # The lease may have been granted. If the revocation fails too, it expires after its TTL.
         leases.revoke(group, lease)
         if isinstance(error, UnknownOutcome):
-            raise Unavailable(f"could not join the wait queue: {error}") from error
+            raise Unavailable(
+                "could not join the queue of clients that wait for the lock or other resource: "
+                f"{error}"
+            ) from error
         raise
     *seen, _, written = response.results
     ended: asyncio.Future[str] = loop.create_future()

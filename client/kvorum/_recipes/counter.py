@@ -181,7 +181,9 @@ class Counter:
         minimum = INT64_MIN if self._minimum is None else self._minimum
         maximum = INT64_MAX if self._maximum is None else self._maximum
         if not minimum <= number <= maximum:
-            raise OutOfBounds(f"{number} is not in the range {minimum} to {maximum}")
+            raise OutOfBounds(
+                f"the counter's new value {number} is not in the range {minimum} to {maximum}"
+            )
         return b"%d" % number
 
 

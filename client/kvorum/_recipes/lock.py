@@ -187,8 +187,8 @@ class Lock:
             return False
         if not hold.contender.is_held:
             raise LockLost(
-                f"{self._name} was lost since it was acquired; release it first, then acquire it "
-                "again"
+                f"{self._name} was lost since it was acquired, so it cannot be re-entered; release "
+                "it first, then acquire it again"
             )
         if self._reentrant:
             self._enter(hold)

@@ -90,8 +90,8 @@ class Optimistic:
         owner = current_owner()
         if turn.owner is owner:
             raise InvalidRequest(
-                f"{self._key!r} is being updated by the same thread or task; updates of one key "
-                "cannot be nested"
+                f"{self._key!r} is already being updated by the same thread or task; updates of "
+                "one key cannot be nested"
             )
         try:
             async with asyncio.timeout_at(budget.deadline):

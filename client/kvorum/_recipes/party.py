@@ -66,8 +66,8 @@ class Presence:
     def _taken(self) -> Contender:
         if self._contender is None:
             raise InvalidRequest(
-                "this process has not joined the party (a group of live members); use this "
-                "object inside its 'async with' block"
+                "this Party object has not joined its group of processes; use the object inside "
+                "its 'async with' block"
             )
         return self._contender
 

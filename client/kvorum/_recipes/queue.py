@@ -142,7 +142,7 @@ class Job:
     def _present(self) -> Taken:
         if self._taken is None:
             raise InvalidRequest(
-                "no job has been taken from the queue yet; use this object inside its 'async "
+                "this Job object holds no job from the queue; use the object inside its 'async "
                 "with' block"
             )
         return self._taken
@@ -349,7 +349,7 @@ class Queue:
         except BaseException as error:
             contender.abandon()
             if isinstance(error, UnknownOutcome):
-                raise Unavailable(f"could not take a job: {error}") from error
+                raise Unavailable(f"could not take a job from the queue: {error}") from error
             raise
         if taken is None:
             contender.lose()

@@ -210,8 +210,8 @@ class View(Mapping[bytes, Item]):
             if isinstance(late, KvorumError):
                 raise
             raise DeadlineExceeded(
-                "the view did not catch up with the cluster in time: its local copy of the keys "
-                f"is at revision {self.revision} after {seconds:g} s; the last message from a "
+                "the view (a local cache of keys) did not catch up with the cluster within "
+                f"{seconds:g} s: it is at revision {self.revision}, and the last message from a "
                 f"node arrived {self.stale_for:.1f} s ago"
             ) from None
 
@@ -221,8 +221,8 @@ class View(Mapping[bytes, Item]):
             wanted = await self._watch._revisions(seconds)
         elif len(groups) > 1:
             raise InvalidRequest(
-                "this cluster has several partitions, each with its own revisions, so one "
-                "revision is ambiguous; leave out the revision"
+                "cannot wait for a single revision, because this cluster has several partitions, "
+                "each with its own revisions; leave out the revision"
             )
         else:
             wanted = dict.fromkeys(groups, revision)
@@ -231,7 +231,10 @@ class View(Mapping[bytes, Item]):
             if self._error is not None:
                 raise self._error
             if self._is_closed:
-                raise ClientClosed("the view is closed and is no longer updated; create a new one")
+                raise ClientClosed(
+                    "the view (a local cache of keys) is closed and is no longer updated; create a "
+                    "new one"
+                )
             await self._watch._locate()
             await asyncio.sleep(pause)
             pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)

@@ -36,4 +36,4 @@ async def wait_timeout(
     except TimeoutError:
         if not limit.expired():
             raise
-        raise error(f"{message} for {timeout:g} s") from None
+        raise error(f"the wait timed out: {message} for {timeout:g} s") from None

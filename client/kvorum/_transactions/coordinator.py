@@ -176,7 +176,8 @@ class Coordinator:
         for group, error in errors.items():
             if isinstance(error, (UnknownOutcome, DeadlineExceeded)):
                 raise DeadlineExceeded(
-                    f"group {group} did not prepare the transaction in time; nothing was written"
+                    f"the commit timed out because group {group} did not prepare the transaction "
+                    "in time; nothing was written"
                 ) from error
             raise error
         assert len(responses) == len(self._parts) - 1, "all groups have prepared"

@@ -42,12 +42,17 @@ def sum_of(value: bytes | None, increment: Increment) -> bytes:
     if value is not None:
         number = int(value) if DECIMAL.fullmatch(value) else INT64_MAX + 1
         if not INT64_MIN <= number <= INT64_MAX:
-            raise NotAnInteger("the value is not a signed 64-bit decimal integer")
+            raise NotAnInteger(
+                "cannot increment the key: its value is not a signed 64-bit decimal integer"
+            )
     number += increment.by
     minimum = INT64_MIN if increment.minimum is None else increment.minimum
     maximum = INT64_MAX if increment.maximum is None else increment.maximum
     if not minimum <= number <= maximum:
-        raise OutOfBounds(f"{number} is not in the range {minimum} to {maximum}")
+        raise OutOfBounds(
+            f"cannot increment the key: the result {number} is not in the range {minimum} to "
+            f"{maximum}"
+        )
     return b"%d" % number
 
 

@@ -245,7 +245,9 @@ class Transaction:
         try:
             return await self._caller.query(route, query, decoder, self._timeout)
         except Compacted as error:
-            raise Conflict(f"the transaction's snapshot is too old: {error}", None) from error
+            raise Conflict(
+                f"the transaction's snapshot is too old ({error}); retry the transaction", None
+            ) from error
 
     # --- Writing ---
 

@@ -271,4 +271,4 @@ def _any_host_context(files: TlsFiles) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    raise TlsError("the key is password-protected: use an unencrypted key")
+    raise TlsError("the private key is password-protected: use an unencrypted key")

@@ -139,7 +139,9 @@ class LeasesBlock:
         layout = OWNED_LEASE if len(self.payload) == self.count * OWNED_LEASE.size else LEASE
         if len(self.payload) != self.count * layout.size:
             raise CorruptBackup(
-                self.name, self.offset, "the block ends with an incomplete lease record"
+                self.name,
+                self.offset,
+                "a block of the backup file ends with an incomplete lease record",
             )
         return [BackupLease(*fields) for fields in layout.iter_unpack(self.payload)]
 
@@ -165,7 +167,8 @@ class ItemsBlock:
                 raise CorruptBackup(
                     self.name,
                     self.offset + offset,
-                    "an item is truncated: the key-value record extends past the end of its block",
+                    "a key-value record is truncated: its header extends past the end of its block "
+                    "in the backup file",
                 )
             key_bytes, value_bytes, *numbers = ITEM_HEAD.unpack_from(payload, offset)
             key_start = offset + ITEM_HEAD.size
@@ -175,13 +178,16 @@ class ItemsBlock:
                 raise CorruptBackup(
                     self.name,
                     self.offset + offset,
-                    "an item is truncated: the key-value record extends past the end of its block",
+                    "a key-value record is truncated: it extends past the end of its block in the "
+                    "backup file",
                 )
             yield BackupItem(payload[key_start:value_start], payload[value_start:end], *numbers)
             offset = end
         if offset != len(payload):
             raise CorruptBackup(
-                self.name, self.offset + offset, "the block has extra bytes after its last item"
+                self.name,
+                self.offset + offset,
+                "a block of the backup file has extra bytes after its last item",
             )
 
 
@@ -348,8 +354,8 @@ class BackupReader:
                     if self._counts and group.group <= self._counts[-1].group:
                         raise self._corrupt(
                             start,
-                            f"the block of group {group.group} is out of order: groups must "
-                            "appear in ascending order",
+                            f"the data of group {group.group} is out of order: groups must appear "
+                            "in the backup file in ascending order",
                         )
                     self._counts.append(BackupCount(group=group.group))
                     yield group
@@ -365,7 +371,8 @@ class BackupReader:
                 case _:
                     raise self._corrupt(
                         start,
-                        f"a block of kind {kind} is not allowed at this position in a backup file",
+                        f"the backup file has a block of kind {kind}, which is unknown or not "
+                        "allowed at this position",
                     )
 
     def _read_preamble(self) -> bytes:
@@ -383,7 +390,8 @@ class BackupReader:
         if found < 1:
             raise self._corrupt(
                 len(MAGIC),
-                f"the backup file declares format version {found}, but versions start at 1",
+                f"the backup file declares format version {found}, but the lowest valid version is "
+                "1",
             )
         self._offset = len(preamble)
         return checksum_of(preamble)
@@ -392,7 +400,11 @@ class BackupReader:
         start = self._offset
         kind, _, payload = self._read_block()
         if kind != BlockKind.HEADER:
-            raise self._corrupt(start, f"expected the header, found a block of kind {kind}")
+            raise self._corrupt(
+                start,
+                "the backup file must begin with a header block, but its first block is of kind "
+                f"{kind}",
+            )
         return self._parsed(BackupHeader, payload, start)
 
     def _read_block(self) -> tuple[int, int, bytes]:
@@ -405,15 +417,20 @@ class BackupReader:
             raise self._corrupt(start, "the file is truncated before its trailer")
         head = self._file.read(BLOCK_HEAD.size)
         if len(head) < BLOCK_HEAD.size:
-            raise self._corrupt(start, "the file is truncated within this block")
+            raise self._corrupt(
+                start, "the backup file is truncated in the middle of a block header"
+            )
         kind, count, length = BLOCK_HEAD.unpack(head)
         if left < BLOCK_HEAD.size + length + DIGEST_BYTES:
-            raise self._corrupt(start, "the file is truncated within this block")
+            raise self._corrupt(start, "the backup file is truncated in the middle of a block")
         payload = self._file.read(length)
         digest = self._file.read(DIGEST_BYTES)
         expected = _chain(self._digest, head, payload)
         if digest != expected:
-            raise self._corrupt(start, "the checksum of this block does not match")
+            raise self._corrupt(
+                start,
+                "the checksum of a block in the backup file does not match the block's contents",
+            )
         self._digest = digest
         self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
         return kind, count, payload
@@ -427,14 +444,18 @@ class BackupReader:
             )
         if self._offset != self.size_bytes:
             more = self.size_bytes - self._offset
-            raise self._corrupt(self._offset, f"{more} unexpected bytes follow the trailer")
+            raise self._corrupt(
+                self._offset,
+                f"{more} unexpected bytes follow the trailer, which must be the end of the backup "
+                "file",
+            )
 
     def _parsed(self, kind: type[Parsed], payload: bytes, start: int) -> Parsed:
         try:
             return kind.FromString(payload)
         except DecodeError:
             raise self._corrupt(
-                start, f"the block is not a valid {kind.__name__} message"
+                start, f"a block of the backup file is not a valid {kind.__name__} message"
             ) from None
 
     def _corrupt(self, offset: int, reason: str) -> CorruptBackup:

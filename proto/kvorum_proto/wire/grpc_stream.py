@@ -120,7 +120,7 @@ async def dial(
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
             channel, names = await _open(address, frame_bytes_max, tls, server_name)
     except TimeoutError:
-        raise StreamBroken("did not answer in time") from None
+        raise StreamBroken("connection timed out: the node did not answer in time") from None
     metadata = (("authorization", f"Bearer {token}"),) if token else None
     call = channel.stream_stream(SERVICE + method, None, None)(None, metadata=metadata)
     return GrpcStream(channel, call, names)

@@ -505,7 +505,7 @@ def _clause(error: OSError) -> str:
     if isinstance(error, ssl.SSLError):
         return reason_of(error)
     if isinstance(error, TimeoutError):
-        return "did not answer in time"
+        return "connection timed out: the node did not answer in time"
     if isinstance(error, socket.gaierror):
         return "unknown host name"
     known = {

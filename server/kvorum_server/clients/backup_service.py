@@ -74,7 +74,8 @@ class BackupService:
         except TimeoutError:
             await context.abort(
                 Status.RESOURCE_EXHAUSTED,
-                f"the client has read nothing for {self._timeout_seconds:g} seconds",
+                "the backup was cancelled because the client has read nothing for "
+                f"{self._timeout_seconds:g} seconds",
             )
         except Exception as error:  # noqa: BLE001 - a bug or hardware fault stops the node
             self._fail(error)
@@ -114,8 +115,8 @@ class BackupService:
         if self._streams > self._config.backup_streams_max:
             return Error(
                 code=BUSY,
-                message=f"this node serves its limit of {self._config.backup_streams_max} backups; "
-                "wait for one to end or ask another node",
+                message=f"this node has reached its limit of {self._config.backup_streams_max} "
+                "concurrent backups; wait for one to end or ask another node",
                 retry_after_ms=BUSY_RETRY_MS,
             )
         loop = asyncio.get_running_loop()
@@ -130,7 +131,8 @@ class BackupService:
             if view is None:
                 return Error(
                     code=WRONG_GROUP,
-                    message=f"this node holds no items of group {parsed.group}; ask another node",
+                    message=f"this node holds no data of group {parsed.group} to back up; ask "
+                    "another node",
                 )
             if view.saved.revision >= parsed.revision_min:
                 return header, view
@@ -139,7 +141,7 @@ class BackupService:
                 return Error(
                     code=UNAVAILABLE,
                     message=f"this node is at revision {view.saved.revision} and has not reached "
-                    f"{parsed.revision_min}; ask another node",
+                    f"revision {parsed.revision_min}, which the backup requires; ask another node",
                 )
             await asyncio.sleep(self._config.tick_ms / 1000)
 

@@ -173,8 +173,8 @@ class ClientStreams:
             raise BadFrame("the first frame of a stream must carry a hello (the handshake message)")
         if frame.hello.wire_version != WIRE_VERSION:
             raise BadFrame(
-                f"client wire version {frame.hello.wire_version}; this node speaks {WIRE_VERSION}: "
-                "use a client of the server's version"
+                f"the client uses wire version {frame.hello.wire_version}, but this node supports "
+                f"only version {WIRE_VERSION}: use a client of the server's version"
             )
         if frame.hello.namespace or frame.hello.credential:
             raise BadFrame(
@@ -184,8 +184,8 @@ class ClientStreams:
         ours = self.hello().cluster_id
         if ours and frame.hello.cluster_id not in (b"", ours):
             raise BadFrame(
-                f"the client wants cluster {frame.hello.cluster_id.hex()}, this node belongs to "
-                f"{ours.hex()}; check the endpoints"
+                f"the client expects cluster {frame.hello.cluster_id.hex()}, but this node belongs "
+                f"to cluster {ours.hex()}; check the endpoints"
             )
 
 

@@ -56,8 +56,8 @@ class WatchStream(ClientStream[Watched]):
         for created in frame.created:
             if created.watch <= self._newest:
                 raise BadFrame(
-                    f"the new watch id {created.watch} is not greater than {self._newest}: ids "
-                    "must increase, starting at 1"
+                    f"the new watch id {created.watch} is not greater than the previous id "
+                    f"{self._newest}: watch ids on a stream must increase, starting at 1"
                 )
             self._newest = created.watch
         if not self.is_greeted:

@@ -117,18 +117,22 @@ def join_or_bootstrap(
     named = f"{config.discovery_srv} names {', '.join(sorted(addresses)) or 'no nodes'}"
     if len(addresses) != config.discovery_nodes:
         raise DiscoveryIncomplete(
-            f"{named}; none of them belongs to a running cluster, and a new cluster needs exactly "
-            f"{config.discovery_nodes} nodes (discovery_nodes)"
+            f"DNS discovery is incomplete: {named}; none of them belongs to a running "
+            f"cluster, and a new cluster needs exactly {config.discovery_nodes} nodes "
+            "(discovery_nodes)"
         )
     if config.name not in addresses:
         raise DiscoveryIncomplete(
-            f"{named}, but not {config.name}; add an SRV record for this node"
+            f"DNS discovery did not find this node: {named}, but not {config.name}; add an SRV "
+            "record for this node"
         )
     text = ",".join(f"{name}={address}" for name, address in sorted(addresses.items()))
     try:
         return Found(InitialCluster.parse(text))
     except ConfigError as error:
-        raise DiscoveryIncomplete(f"{named}, which cannot form a cluster: {error}") from None
+        raise DiscoveryIncomplete(
+            f"DNS discovery failed: {named}, which cannot form a cluster: {error}"
+        ) from None
 
 
 async def find_nodes(text: str) -> dict[str, str]:

@@ -421,7 +421,10 @@ class DirectWrite(DirectCall):
             self._caller.submit(command)
         except KvorumError as failure:
             if command.uncertain:
-                raise UnknownOutcome(f"the write may or may not be applied: {failure}") from None
+                raise UnknownOutcome(
+                    "the write may or may not be applied, because it could not be forwarded to the "
+                    f"leader: {failure}"
+                ) from None
             raise
 
 

@@ -149,8 +149,7 @@ class Gateway:
                     return self._open_local_stream(token)
                 if method == WATCH:
                     raise StreamBroken(
-                        "this node cannot serve the watch now and cannot forward it to itself; "
-                        "another node must serve it"
+                        "this node cannot serve the watch at the moment; try another node"
                     )
             return await self._dial_node(address, method, token=token)
 

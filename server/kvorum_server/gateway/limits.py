@@ -42,7 +42,7 @@ class StreamLimit:
             option, limit = self._node
             raise Busy(
                 f"this connection has used up its fair share of the node's limit of {limit} "
-                f"{self._noun} ({option}); close some or use another node"
+                f"{self._noun} ({option}); close some {self._noun} or use another node"
             )
         self._by_user[user] += count
         try:
@@ -58,7 +58,7 @@ class StreamLimit:
         if 0 < limit < wanted:
             raise Busy(
                 f"{holder} has reached the limit of {limit} {self._noun} on this node ({name}); "
-                "close some"
+                f"close some {self._noun} first"
             )
 
 

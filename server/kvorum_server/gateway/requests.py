@@ -50,7 +50,8 @@ def parse(kind: type[M], request: bytes) -> M:
     # The sizes also differ if the client encodes a message differently.
     if size != len(request) and size != kind.FromString(request).ByteSize():
         raise InvalidRequest(
-            f"the {kind.__name__} has fields that this node does not know: upgrade kvorum-server"
+            f"the {kind.__name__} message has fields that this node does not know: upgrade "
+            "kvorum-server"
         )
     return message
 

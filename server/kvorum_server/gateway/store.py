@@ -238,7 +238,9 @@ async def _revoke(client: NodeClient, request: api.LeaseRevokeRequest, timeout: 
 async def _info(client: NodeClient, request: api.LeaseInfoRequest, timeout: float) -> Message:
     info = await client.lease_info(request.lease, timeout=timeout)
     if info is None:
-        raise LeaseNotFound(f"there is no lease {request.lease}; it was revoked or has expired")
+        raise LeaseNotFound(
+            f"there is no lease {request.lease}; it was revoked, has expired or was never granted"
+        )
     return wire.LeaseInfo(
         lease=info.id,
         ttl_ms=round(info.ttl * 1000),

@@ -136,7 +136,10 @@ class Admission:
         if put.ttl_ms:
             self._ttl(put.ttl_ms)
             if put.lease:
-                raise _invalid("a key with a ttl gets its own lease; set either lease or ttl")
+                raise _invalid(
+                    "a put cannot have both a lease and a ttl, because a ttl creates its own "
+                    "lease; set either lease or ttl"
+                )
         if put.sequential and (put.ignore_value or put.ignore_lease):
             raise _invalid("a sequential put creates a new key; omit ignore_value and ignore_lease")
         if put.sequential and self._tokens is not None and tag_of(key) == key:
@@ -250,7 +253,7 @@ class Admission:
         if query.revision and query.range_end:
             raise _invalid(
                 "a transaction can read only single keys at a past revision; read the range "
-                "with a query"
+                "outside the transaction"
             )
 
     def _prepare_or_decide(self, command: Prepare | Decide) -> None:
@@ -279,7 +282,10 @@ class Admission:
                     key = operation.put.key
                     self._put(operation.put)
                     if Put(key=key, value=operation.put.value) != operation.put:
-                        raise _invalid("a put in a transaction accepts only a key and a value")
+                        raise _invalid(
+                            "a put in a transaction accepts only a key and a value; omit the "
+                            "lease, the ttl and all other options"
+                        )
                 case "delete":
                     key = operation.delete.key
                     self._delete(operation.delete)
@@ -337,7 +343,7 @@ def _always_valid(_: object) -> None:
 
 
 def _reject_internal(_: object) -> None:
-    raise _invalid("this command is internal; only cluster nodes may send it")
+    raise _invalid("this command is internal: only cluster nodes may send it, not clients")
 
 
 def _names_transaction(command: PreCommit | Recover) -> None:
@@ -362,7 +368,10 @@ def _reject_reserved(key: bytes) -> None:
 
 def _reject_unknown(arm: str | None) -> None:
     if arm in CATALOG_COMMANDS:
-        raise _invalid(f"{arm} is a command of the catalog (group 0), but was sent to a partition")
+        raise _invalid(
+            f"the command {arm} changes cluster metadata and must be sent to group 0, but was sent "
+            "to a data partition"
+        )
     raise Rejection(
         ErrorCode.MALFORMED,
         "the request contains no command, or one that this node's release does not support",
@@ -375,7 +384,10 @@ def _invalid(message: str) -> Rejection:
 
 def _at_most(limit: int, option: str, found: int, what: str) -> None:
     if found > limit:
-        raise Rejection(ErrorCode.LIMIT_EXCEEDED, f"{found} {what} exceed {option} ({limit})")
+        raise Rejection(
+            ErrorCode.LIMIT_EXCEEDED,
+            f"the request is too large: {found} {what} exceed {option} ({limit})",
+        )
 
 
 # --- Duplicate writes ---

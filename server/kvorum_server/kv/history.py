@@ -184,8 +184,8 @@ class History:
         if first is None:
             raise DamagedRows(
                 self.space,
-                f"the stored history of a key refers to revision {revision}, but its event row is "
-                "missing from storage",
+                f"the stored history of a key refers to revision {revision}, but the change event "
+                "of that revision is missing from storage",
             )
         event_key, events = first
         last_revision, first_chunk = EVENT_KEY.unpack_from(event_key, PREFIX_BYTES)
@@ -195,8 +195,9 @@ class History:
                 raise DamagedRows(
                     self.space,
                     (
-                        f"chunk {chunk} of event row {last_revision} is missing; it should "
-                        f"contain revision {revision}"
+                        f"the change event of revision {revision} is missing from storage: part "
+                        f"{chunk} of the event batch that ends at revision {last_revision} does "
+                        "not exist"
                     ),
                 )
             events = other
@@ -208,8 +209,8 @@ class History:
             raise DamagedRows(
                 self.space,
                 (
-                    f"the history row of revision {revision} points to the event of another key or "
-                    "revision"
+                    f"the stored history of a key is corrupt: its record for revision {revision} "
+                    "points to the change event of another key or revision"
                 ),
             )
         return version

@@ -82,7 +82,9 @@ class Intents:
                 raise Rejection(
                     ErrorCode.LOCKED,
                     "a key that the transaction read is being deleted because its lease has "
-                    "expired or was revoked; try again",
+                    "expired or was revoked; retry the transaction",
+                    legacy_message="a key that the transaction read is being deleted because its "
+                    "lease has expired or was revoked; try again",
                 )
 
     def _intent(self, operation: Operation) -> Operation:

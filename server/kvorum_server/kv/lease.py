@@ -268,8 +268,8 @@ class LeaseTable:
         if lease.is_private:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                f"lease {identity} was created for the ttl of another key and cannot be shared; "
-                "grant a separate lease",
+                f"lease {identity} was created automatically for another key's ttl and cannot be "
+                "shared; grant a separate lease",
                 legacy_message=f"lease {identity} belongs to another key",
             )
         if lease.keys >= self._keys_max:
@@ -401,7 +401,11 @@ class LeaseTable:
             count, owner = keys.pop(identity, 0), owner_in(row, LEASE_ROW.size)
             leases[identity] = LeaseState(ttl_ms, deadline, is_ending, is_private, count, owner)
         if keys:
-            raise DamagedRows(self._space, f"keys are attached to missing leases: {list(keys)}")
+            raise DamagedRows(
+                self._space,
+                "stored keys are attached to missing leases; the ids of these leases are "
+                f"{list(keys)}",
+            )
         return leases
 
     def check_invariants(self) -> None:

@@ -230,8 +230,8 @@ class LockQueue:
                 raise Rejection(
                     ErrorCode.CONFLICT,
                     (
-                        "the transaction's key reservation has expired or was lost in a leader "
-                        "change; retry the transaction"
+                        "the transaction had reserved its keys, but the reservation has expired or "
+                        "was lost in a leader change; retry the transaction"
                     ),
                 )
             entry = self._add(ticket, footprint_of_part(request.part), log_time)
@@ -280,9 +280,8 @@ class LockQueue:
             raise Rejection(
                 ErrorCode.CONFLICT,
                 (
-                    "a stalled transaction has locked the keys; retry after its commit timeout, "
-                    "when "
-                    "the locks are released"
+                    "a stalled transaction has locked the keys; retry after that transaction times "
+                    "out and its locks are released"
                 ),
             )
         return False

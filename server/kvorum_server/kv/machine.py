@@ -464,7 +464,8 @@ class KvMachine:
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                f"a reservation ticket must have {TICKET_BYTES} bytes, not {len(request.ticket)}",
+                "the ticket that identifies a transaction's key reservation must have "
+                f"{TICKET_BYTES} bytes, not {len(request.ticket)}",
             )
         if not self._transactions.queue.reserve(request, log_time, self._index, last_index):
             raise locked()

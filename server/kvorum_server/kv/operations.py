@@ -170,7 +170,10 @@ class Operations:
         maximum = increment.maximum if increment.HasField("maximum") else INTEGER_MAX
         if not minimum <= number <= maximum:
             raise Rejection(
-                ErrorCode.OUT_OF_BOUNDS, f"{number} is not in the range {minimum} to {maximum}"
+                ErrorCode.OUT_OF_BOUNDS,
+                f"cannot increment the key: the result {number} is not in the range {minimum} to "
+                f"{maximum}",
+                legacy_message=f"{number} is not in the range {minimum} to {maximum}",
             )
         return number, lease
 
@@ -333,4 +336,8 @@ def _integer(value: bytes) -> int:
         number = int(value)
         if INTEGER_MIN <= number <= INTEGER_MAX:
             return number
-    raise Rejection(ErrorCode.NOT_AN_INTEGER, "the value is not a signed 64-bit decimal integer")
+    raise Rejection(
+        ErrorCode.NOT_AN_INTEGER,
+        "cannot increment the key: its value is not a signed 64-bit decimal integer",
+        legacy_message="the value is not a signed 64-bit decimal integer",
+    )

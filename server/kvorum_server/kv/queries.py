@@ -103,7 +103,7 @@ class Queries:
             case _:
                 raise Rejection(
                     ErrorCode.MALFORMED,
-                    "the query is empty, or is not one that a partition supports",
+                    "the query is empty, or has a type that data partitions do not support",
                 )
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:

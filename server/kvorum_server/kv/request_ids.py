@@ -47,7 +47,8 @@ def check_request(submission: Submission, arm: str | None) -> None:
     request = submission.request
     if submission.session:
         raise Rejection(
-            ErrorCode.INVALID_REQUEST, "a command cannot have both a session and a request id"
+            ErrorCode.INVALID_REQUEST,
+            "a command cannot have both a session and a request id; set only one of them",
         )
     if arm not in COMMANDS:
         raise Rejection(
@@ -64,7 +65,9 @@ def check_request(submission: Submission, arm: str | None) -> None:
         )
     if len(request.digest) != DIGEST_BYTES:
         raise Rejection(
-            ErrorCode.MALFORMED, f"the digest of a request must have {DIGEST_BYTES} bytes"
+            ErrorCode.MALFORMED,
+            f"the digest (content hash) that accompanies a request id must have {DIGEST_BYTES} "
+            f"bytes, not {len(request.digest)}",
         )
 
 

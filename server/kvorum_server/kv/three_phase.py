@@ -90,8 +90,8 @@ class Phases:
         if self._group not in groups or len(groups) != len(prepare.participants):
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                f"the transaction's participants must include group {self._group} and must not "
-                "list a group twice",
+                f"the transaction's list of participating groups must include group {self._group}, "
+                "which received the request, and must not list a group twice",
                 legacy_message=f"group {self._group} must be named as participant, and each "
                 "group once",
             )

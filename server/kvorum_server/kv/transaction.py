@@ -139,8 +139,8 @@ class Transactions:
         if identity.primary == self._group and not prepare.participants:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                "this group is the transaction's primary, which decides a two-phase commit, so "
-                "it does not accept a prepare request; send it the commit decision instead",
+                "cannot prepare the transaction in its primary group, which only decides the "
+                "two-phase commit; send this group the commit decision instead",
                 legacy_message="the primary decides and does not prepare",
             )
         if self._decisions.outcome(identity) != PENDING:
@@ -152,7 +152,7 @@ class Transactions:
         if identity.number in self._prepared:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                "the transaction is already prepared in this group",
+                "cannot prepare the transaction twice: it is already prepared in this group",
                 legacy_message="the transaction is prepared here already",
             )
         if self.level >= 2 and identity.primary == self._group and self.stamp > identity.not_after:
@@ -234,13 +234,15 @@ class Transactions:
             if outcome == ABORTED:
                 raise Rejection(
                     ErrorCode.TRANSACTION_ABORTED,
-                    "the transaction was aborted before its pre-commit reached this group",
+                    "cannot pre-commit the transaction (phase 2 of three-phase commit): it was "
+                    "already aborted",
                     legacy_message="the transaction was dropped",
                 )
             if outcome == PENDING:
                 raise Rejection(
                     ErrorCode.INVALID_REQUEST,
-                    "cannot pre-commit the transaction: it is not prepared in this group",
+                    "cannot pre-commit the transaction (phase 2 of three-phase commit): it is not "
+                    "prepared in this group",
                     legacy_message="nothing is known of the transaction here",
                 )
         result.done.SetInParent()
@@ -337,8 +339,8 @@ class Transactions:
                 longest = self._config.transaction_ms_max
                 raise Rejection(
                     ErrorCode.LIMIT_EXCEEDED,
-                    "the transaction's commit deadline is more than transaction_ms_max "
-                    f"({longest} ms) away; use a shorter timeout",
+                    f"the transaction's commit timeout exceeds transaction_ms_max ({longest} ms); "
+                    "use a shorter timeout",
                     legacy_message=f"a transaction has transaction_ms_max ({longest}) ms",
                 )
             if participants:
@@ -407,7 +409,8 @@ class Transactions:
             raise Rejection(
                 ErrorCode.WRONG_GROUP,
                 f"the request was sent to group {self._group}, but group {identity.primary} "
-                "decides whether this transaction commits; send the request to that group",
+                "decides whether this transaction commits; send the request to group "
+                f"{identity.primary}",
                 legacy_message=f"group {identity.primary} decides this transaction, not group "
                 f"{self._group}",
             )

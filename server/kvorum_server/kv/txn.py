@@ -158,7 +158,12 @@ class TxnExecution:
 
     def _holds(self, compare: Compare) -> bool:
         if compare.WhichOneof("target") is None or compare.relation not in _INTEGER_RELATIONS:
-            raise Rejection(ErrorCode.MALFORMED, "a compare has no target or an unknown relation")
+            raise Rejection(
+                ErrorCode.MALFORMED,
+                "a compare in the txn has no target (such as value or version), or has an unknown "
+                "comparison operator",
+                legacy_message="a compare has no target or an unknown relation",
+            )
         self._operations.check_compare(compare)
         if not compare.range_end:
             return _compare(compare, self._versions.get(compare.key))

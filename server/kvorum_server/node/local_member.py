@@ -68,9 +68,9 @@ class LocalMember:
         self.joins = self.joins or _others_in(self._initial_cluster, self._config.name)
         if not self.joins:
             raise ConfigError(
-                f"{self._config.data} has a quarantined log: this node belonged to a cluster and "
-                "must not bootstrap another one; list members of that cluster in --join, or "
-                "restore a backup"
+                f"the log in {self._config.data} was quarantined (set aside as corrupt), so this "
+                "node must rejoin its cluster instead of creating a new one; list members of that "
+                "cluster in --join, or restore a backup"
             )
 
     def check_options(self) -> None:

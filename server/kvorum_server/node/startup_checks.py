@@ -49,16 +49,17 @@ def check_restart(
     if initial_cluster is not None and names != set(initial_cluster.addresses):
         known = ",".join(f"{member.name}={member.address}" for member in bootstrap.members)
         raise ConfigError(
-            f"initial_cluster disagrees with the data in {config.data}, whose cluster was created "
-            f"with {known}; list these nodes at their current addresses, or choose another --data "
-            "directory"
+            f"initial_cluster disagrees with the data in {config.data}: that cluster was created "
+            f"with {known}; list these nodes at their current addresses, or choose "
+            "another --data directory"
         )
     kept = choices_of(bootstrap)
     for option, configured in configured_choices(config, is_bootstrapper=False).items():
         if configured != kept[option]:
             raise ConfigError(
-                f"{option} is {configured}, but the cluster of {config.data} has {kept[option]}, "
-                "which cannot be changed; omit the option, or choose another --data directory"
+                f"{option} is {configured}, but the cluster stored in {config.data} was created "
+                f"with {kept[option]}, which cannot be changed; omit the option, or choose another "
+                "--data directory"
             )
     if own_name not in ("", config.name):
         raise ConfigError(

@@ -128,7 +128,9 @@ def open_state(
         noted = recorded_corruption(config.data)
         if noted:
             directory = str(config.data / STATE_DIRECTORY)
-            raise EngineDamage("use", directory, f"it was found damaged in an earlier run: {noted}")
+            raise EngineDamage(
+                "use", directory, f"the database was found damaged in an earlier run: {noted}"
+            )
         return _open(config, recovered)
     except StorageError as damage:
         if not is_state_damage(damage):

@@ -127,12 +127,15 @@ class BackupLoader:
                 self._report(self._items, self._reader.offset)
         for group in range(1, self._reader.header.partitions + 1):
             if group not in self._saved:
-                raise self._damaged(f"the file has no data for group {group}")
+                raise self._damaged(
+                    f"the backup file has no data for group {group}, although its header lists "
+                    "that group"
+                )
 
     def _start_group(self, saved: BackupGroup) -> None:
         if not CATALOG_GROUP < saved.group <= self._reader.header.partitions:
             raise self._damaged(
-                f"the file has data for group {saved.group}, which its header does not list"
+                f"the backup file has data for group {saved.group}, which its header does not list"
             )
         reason = group_error(saved)
         if reason is not None:

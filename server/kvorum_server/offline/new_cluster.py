@@ -108,7 +108,10 @@ def force_new_cluster(
         holding = _inspect_survivor(data, old, check)
         typed = confirm(warning_text(old, holding))
         if typed.strip() != old.cluster_id.hex():
-            raise ToolError(f"{typed.strip()!r} is not the id of the cluster; nothing was changed")
+            raise ToolError(
+                f"the confirmation {typed.strip()!r} is not the id of the cluster; nothing was "
+                "changed"
+            )
         records = _replacement_records(holding.recreated, check)
         # The clock may be behind the one used by an earlier recovery.
         revision = revision_after(holding.revision, revision)
@@ -133,14 +136,14 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
         raise ToolError(
-            f"the state of group {lost[0]} is lost on this node: choose another survivor, or "
-            "restore a backup"
+            f"the state of group {lost[0]} is lost on this node, so the cluster cannot be "
+            "recovered from it: choose another surviving node, or restore a backup"
         )
     held = {g: replica for g, replica in sorted(check.replicas.items()) if _holds_any(replica)}
     if CATALOG_GROUP not in held:
         raise ToolError(
-            "this node has not received the cluster's membership data (the catalog); choose "
-            "another surviving node"
+            "this node has no copy of the cluster's membership data, so the cluster cannot be "
+            "recovered from it; choose another surviving node"
         )
     with state_of(data) as engine:
         machine = catalog_of(engine, old, held[CATALOG_GROUP])
@@ -148,8 +151,8 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
         survivor = members.pop(check.reading.state.identity, None)
         if survivor is None:
             raise ToolError(
-                "this node is not listed in its own copy of the cluster membership; choose "
-                "another surviving node"
+                "this node is not listed in its own copy of the cluster membership, so the cluster "
+                "cannot be recovered from it; choose another surviving node"
             )
         missing = [group for group in range(1, old.partitions + 1) if group not in held]
         first_space = 1 + max([*engine.spaces(), *(one.space for one in check.replicas.values())])

@@ -130,9 +130,9 @@ def skip_entry(data: Path, name: EntryName) -> None:
         applied = 0 if row is None else MetaRow.decode(replica.space, row).index
         if name.index <= applied:
             raise ToolError(
-                f"entry {name.index} of group {name.group} is applied on this node already (its "
-                f"applied index is {applied}); do not skip it on any node, or the replicas will "
-                "diverge permanently"
+                f"cannot skip entry {name.index} of group {name.group}: this node has already "
+                f"applied it (its applied index is {applied}); do not skip the entry on any other "
+                "node either, or the replicas will diverge permanently"
             )
         held = next((entry for entry in replica.entries if entry.index == name.index), None)
         if held is not None:
@@ -144,9 +144,9 @@ def _check_named(name: EntryName, entry: Entry) -> None:
     found = entry_checksum(entry)
     if found != name.checksum:
         raise ToolError(
-            f"entry {name.index} of group {name.group} has checksum {found:08x} here, not "
-            f"{name.checksum:08x}: it is another entry; inspect it with 'kvorum-server verify "
-            f"--entry {name.group}:{name.index}' on every node"
+            f"entry {name.index} of group {name.group} has checksum {found:08x} on this node, but "
+            f"you gave {name.checksum:08x}; check which entry to skip by running 'kvorum-server "
+            f"verify --entry {name.group}:{name.index}' on every node"
         )
     if entry.kind is not EntryKind.COMMANDS:
         raise ToolError(

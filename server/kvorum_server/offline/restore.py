@@ -293,7 +293,9 @@ def _print_progress(items: int, read_bytes: int) -> None:
 def _number(least: int, most: int) -> Callable[[str], int]:
     def number(word: str) -> int:
         if not (word.isascii() and word.isdigit() and least <= int(word) <= most):
-            raise argparse.ArgumentTypeError(f"{word!r} must be a number from {least} to {most}")
+            raise argparse.ArgumentTypeError(
+                f"the value {word!r} must be a number from {least} to {most}"
+            )
         return int(word)
 
     return number

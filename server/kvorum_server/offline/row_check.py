@@ -228,19 +228,21 @@ class RowCheck:
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):
             raise InvalidRow(
-                "the row's database key is malformed: it lacks the terminator bytes that must "
-                "follow the user's key"
+                "the RocksDB key of this row is malformed: it does not end with the required "
+                "terminator bytes"
             )
         meta = self._meta_row()
         create, mod, number, lease, _, _ = VERSION.unpack_from(version)
         if not 0 < create <= mod <= meta.revision or number < 1:
             raise InvalidRow(
-                f"the key's revisions are inconsistent: create revision {create}, mod revision "
-                f"{mod}, version {number}, while the group is at revision {meta.revision}"
+                f"the stored key has inconsistent revisions: create revision {create}, mod "
+                f"revision {mod} and version {number}, in a group whose current revision is "
+                f"{meta.revision}"
             )
         if lease and self._engine.get(self._lease_key_prefix + LEASE_ID.pack(lease) + rest) is None:
             raise InvalidRow(
-                f"the key is attached to lease {lease}, but the lease does not list it"
+                f"the stored key is attached to lease {lease}, but is missing from that lease's "
+                "list of keys"
             )
         if mod > meta.compacted_revision:
             self._unmatched += 1
@@ -251,7 +253,8 @@ class RowCheck:
             return
         if self._event_at(mod, chunk, offset) != (rest, version):
             raise InvalidRow(
-                f"the event that wrote revision {mod} is missing or does not match this row"
+                f"the stored key was last modified at revision {mod}, but the change event of that "
+                "revision is missing or has a different key or value"
             )
 
     def _history(self, rest: bytes, row: bytes) -> None:
@@ -259,7 +262,8 @@ class RowCheck:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
         if not escaped.endswith(KEY_END) or not row or revision > meta.revision:
             raise InvalidRow(
-                "the history row is empty, has a malformed key or is from a future revision"
+                "the record of a past version of a key is empty, has a malformed key or is from a "
+                "future revision"
             )
         match row[0]:
             case HistoryKind.POINTER:
@@ -273,14 +277,18 @@ class RowCheck:
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
                     raise InvalidRow(
-                        f"the history row for revision {revision} contains revision "
-                        f"{mod_revision(row[1:])}"
+                        f"a past version of a key is stored under revision {revision}, but its "
+                        f"data has revision {mod_revision(row[1:])}"
                     )
             case HistoryKind.TOMBSTONE:
                 if len(row) != 1:
-                    raise InvalidRow("the history row records a deletion, but contains a value")
+                    raise InvalidRow(
+                        "the record of a key's deletion contains a value, but must be empty"
+                    )
             case kind:
-                raise InvalidRow(f"the history row has the unknown kind {kind}")
+                raise InvalidRow(
+                    f"the record of a past version of a key has the unknown type code {kind}"
+                )
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
@@ -292,8 +300,8 @@ class RowCheck:
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
             raise InvalidRow(
-                f"this history row points to the change event of revision {revision}, but that "
-                "event is missing or belongs to another key or revision"
+                "the record of a past version of a key points to the change event of revision "
+                f"{revision}, but that event is missing or belongs to another key or revision"
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
@@ -307,8 +315,8 @@ class RowCheck:
             return
         if self._engine.get(history + REVISION.pack(superseding)) is None:
             raise InvalidRow(
-                f"this history row says that revision {superseding} replaced its version of the "
-                "key, but no row of the key has that revision"
+                f"a past version of a key is marked as replaced at revision {superseding}, but no "
+                "version or deletion of the key is stored for that revision"
             )
 
     def _event(self, rest: bytes, row: bytes) -> None:
@@ -316,8 +324,8 @@ class RowCheck:
         last_revision, chunk = EVENT_KEY.unpack(rest)
         if last_revision > meta.revision:
             raise InvalidRow(
-                f"the event row has revision {last_revision}, but the group is only at revision "
-                f"{meta.revision}"
+                f"a stored batch of change events ends at revision {last_revision}, but the group "
+                f"is only at revision {meta.revision}"
             )
         if last_revision <= meta.compacted_revision:
             return
@@ -325,14 +333,15 @@ class RowCheck:
             revision = mod_revision(version)
             if not previous < revision <= last_revision:
                 raise InvalidRow(
-                    f"an event has revision {revision}, but it must be above the key's previous "
-                    f"revision {previous} and at most the row's last revision {last_revision}"
+                    f"a stored change event has revision {revision}, but it must be above the "
+                    f"key's previous revision ({previous}) and at most the last revision of its "
+                    f"batch ({last_revision})"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
                 raise InvalidRow(
-                    f"the event of revision {revision} is not stored at the position (chunk and "
-                    "offset) that its own header records"
+                    f"the change event of revision {revision} is misplaced: its header records a "
+                    "different storage position than the one where it was found"
                 )
             if revision <= meta.compacted_revision:
                 continue
@@ -351,8 +360,8 @@ class RowCheck:
         past = self._engine.get(history_key)
         if past is None:
             raise InvalidRow(
-                f"revision {revision} of key {unescape(escaped)!r} has an event, but no current "
-                "or history row stores that version of the key"
+                f"a change event is stored for revision {revision} of key {unescape(escaped)!r}, "
+                "but that version of the key is missing from storage"
             )
         place = VERSION.unpack_from(version)[4:]
         if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
@@ -368,13 +377,14 @@ class RowCheck:
             offset += SESSION_RESULT.size + size
         if len(row) not in (offset, offset + OWNER.size):
             raise InvalidRow(
-                f"the session row has an invalid length of {len(row)} bytes for {count} results"
+                f"the stored client session has an invalid length: {len(row)} bytes do not match "
+                f"its {count} cached results"
             )
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
             raise InvalidRow(
-                f"session {identity} does not fit the replica that stores it: the session was "
-                f"last used at log entry {index} (time {stamp} ms), but the replica has applied "
-                f"only up to entry {meta.index} (time {meta.stamp} ms)"
+                f"client session {identity} is newer than the replica that stores it: the session "
+                f"was last used at log entry {index} (time {stamp} ms), but the replica has "
+                f"applied only up to entry {meta.index} (time {meta.stamp} ms)"
             )
 
     def _lease(self, rest: bytes, row: bytes) -> None:
@@ -385,22 +395,22 @@ class RowCheck:
         latest = self._meta_row().stamp + (0 if is_ending else ttl_ms)
         if not lease or ttl_ms <= 0 or deadline > latest:
             raise InvalidRow(
-                f"lease {lease} has an invalid id, TTL ({ttl_ms} ms) or deadline ({deadline}; the "
-                f"latest possible is {latest})"
+                f"stored lease {lease} is invalid: its id must not be 0, its TTL ({ttl_ms} ms) "
+                f"must be positive, and its deadline ({deadline}) must be at most {latest}"
             )
 
     def _lease_key(self, rest: bytes, row: bytes) -> None:
         (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
         if row or self._engine.get(self._lease_prefix + LEASE_ID.pack(lease)) is None:
             raise InvalidRow(
-                f"the row that attaches a key to lease {lease} is malformed, or the lease does "
-                "not exist"
+                f"the stored record that attaches a key to lease {lease} is malformed, or the "
+                "lease does not exist"
             )
         current = self._engine.get(self._current_prefix + escaped)
         if current is None or VERSION.unpack_from(current)[3] != lease:
             raise InvalidRow(
-                f"lease {lease} lists a key that is not attached to it: the key is missing or has "
-                "a different lease"
+                f"lease {lease} lists a key as attached, but that key is missing or has a "
+                "different lease"
             )
 
     def _prepared(self, rest: bytes, row: bytes) -> None:
@@ -413,14 +423,16 @@ class RowCheck:
         self._check_transaction(rest, phase.transaction.number, phase.since)
         if self._engine.get(table_prefix(self._space, Table.PREPARED) + rest) is None:
             raise InvalidRow(
-                "the three-phase commit record belongs to a transaction that is not prepared"
+                "a three-phase commit record is stored for a transaction that is not prepared in "
+                "this group"
             )
 
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:
         if number != rest or since > self._meta_row().stamp:
             raise InvalidRow(
-                f"the record of transaction {number.hex()} is stored under the wrong id, or its "
-                f"timestamp ({since} ms) is later than that of the last applied log entry"
+                f"the record of transaction {number.hex()} is invalid: either it is stored under "
+                f"the wrong id, or its timestamp ({since} ms) is later than the last applied log "
+                "entry"
             )
 
     def _decided(self, rest: bytes, row: bytes) -> None:
@@ -429,13 +441,13 @@ class RowCheck:
         participants = len(row) - DECIDED_ROW.size
         if outcome not in (COMMITTED, ABORTED) or participants % PARTICIPANT.size:
             raise InvalidRow(
-                f"the transaction record has an invalid outcome ({outcome}) or participant list "
-                f"({participants} bytes)"
+                f"the record of a finished transaction has an invalid outcome code ({outcome}) or "
+                f"a participant list of invalid length ({participants} bytes)"
             )
         if since > self._meta_row().stamp:
             raise InvalidRow(
-                f"the transaction record has the decision time {since} ms, which is later than "
-                "the timestamp of the last applied log entry"
+                f"the record of a finished transaction has a timestamp in the future: {since} ms "
+                "is later than the last applied log entry"
             )
 
     def _request(self, rest: bytes, row: bytes) -> None:
@@ -445,8 +457,8 @@ class RowCheck:
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                f"the request id has a timestamp in the future: it was stored at {period} ms, but "
-                f"the last applied log entry has the timestamp {self._meta_row().stamp} ms"
+                f"a stored request id has a timestamp in the future: {period} ms is later than the "
+                f"last applied log entry ({self._meta_row().stamp} ms)"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 
@@ -486,8 +498,8 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
         end = start + key_bytes + version_bytes
         if end > len(row):
             raise InvalidRow(
-                f"the event at offset {offset} has {end - start} bytes and extends past the end "
-                f"of its row ({len(row)} bytes)"
+                f"a stored change event is truncated: it starts at offset {offset} and needs "
+                f"{end - start} bytes, but its database row has only {len(row)} bytes"
             )
         yield offset, (previous, row[start : start + key_bytes], row[start + key_bytes : end])
         offset = end
@@ -508,4 +520,6 @@ def _parsed(message: type[M], row: bytes) -> M:
     try:
         return message.FromString(row)
     except DecodeError:
-        raise InvalidRow(f"the row does not parse as a {message.__name__} message") from None
+        raise InvalidRow(
+            f"the database row does not parse as a {message.__name__} protobuf message"
+        ) from None

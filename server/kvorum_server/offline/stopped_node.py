@@ -41,8 +41,8 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
             raise ToolError(f"the log is damaged: {findings.kept[0].line()}; nothing was changed")
         if not check.files:
             raise ConfigError(
-                f"{disk.path} contains no log segments: no node was ever started with this "
-                "directory; check --data"
+                f"{disk.path} contains no write-ahead log files, so no node was ever started with "
+                "this directory; check --data"
             )
         yield disk, check
 

@@ -131,7 +131,8 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
         if entry is None:
             there = f"{held[0].index} to {held[-1].index}" if held else "none"
             raise ConfigError(
-                f"the log has no entry {index} of group {group}; available entries: {there}"
+                f"the write-ahead log has no entry {index} of group {group}; available entries: "
+                f"{there}"
             )
         file, offset = check.locations[group, index]
         damage = [f"damage: {finding.line()}" for finding in findings.kept]
@@ -168,8 +169,8 @@ def _check_log(disk: ReadOnlyDisk, report: DirectoryReport, progress: Progress) 
     check.run(disk, lambda done, count: progress("log segments", done, count))
     if not check.files and report.is_clean:
         raise ConfigError(
-            f"{disk.path} contains no log segments: no node was ever started with this directory; "
-            "check --data"
+            f"{disk.path} contains no write-ahead log files, so no node was ever started with this "
+            "directory; check --data"
         )
     state = check.reading.state
     report.identity = f"{state.identity:016x}"

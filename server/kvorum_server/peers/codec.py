@@ -130,7 +130,8 @@ def envelope_from_proto(proto: peer_pb2.Envelope) -> Envelope:
     arm = proto.WhichOneof("message")
     if arm is None:
         raise MalformedFrame(
-            "the peer sent an empty message, or a message type that this release does not support"
+            "the peer sent a Raft message that is empty or has a type that this release does not "
+            "support"
         )
     return Envelope(
         proto.group, proto.source_replica, proto.target_replica, _DECODERS[arm](getattr(proto, arm))
@@ -176,13 +177,16 @@ def _encode_entry(entry: Entry, proto: Any) -> None:
 def _decode_entry(proto: peer_pb2.Entry) -> Entry:
     kind = _ENTRY_KINDS.get(proto.kind)
     if kind is None:
-        raise MalformedFrame(f"entry {proto.index} is of unknown kind {proto.kind}")
+        raise MalformedFrame(
+            f"the peer sent log entry {proto.index}, which is of unknown kind {proto.kind}"
+        )
     if kind is EntryKind.CONFIGURATION:
         try:
             Configuration.decode(proto.payload)
         except DecodeError as error:
             raise MalformedFrame(
-                f"entry {proto.index} is not a valid configuration: {error}"
+                f"the peer sent log entry {proto.index}, which is not a valid configuration of a "
+                f"Raft group: {error}"
             ) from None
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 
@@ -197,7 +201,10 @@ def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
     count = len(columns[0])
     columns.append(newer[:] or [0] * count)
     if any(len(column) != count for column in columns):
-        raise MalformedFrame("the peer sent a heartbeat batch whose field lists differ in length")
+        raise MalformedFrame(
+            "the peer sent a malformed heartbeat batch: its lists must have one item for each "
+            "heartbeat, but differ in length"
+        )
     return zip(*columns, strict=True)
 
 

@@ -137,7 +137,7 @@ def validate_hello(
     """
     if other.wire_version_min > WIRE_VERSION_MAX or other.wire_version_max < WIRE_VERSION_MIN:
         raise HandshakeRejected(
-            f"{other.name} supports wire versions {other.wire_version_min} to "
+            f"{other.name} supports wire protocol versions {other.wire_version_min} to "
             f"{other.wire_version_max}, but {own.name} supports {WIRE_VERSION_MIN} to "
             f"{WIRE_VERSION_MAX}; upgrade the older node"
         )
@@ -178,8 +178,8 @@ def check_certificate(other: PeerHello, certified: str) -> None:
     """
     if certified and other.name != certified:
         raise NotExpected(
-            f"{other.name} has the certificate of {certified}; create its own certificate with "
-            f"`kvorum cert node {other.name}`"
+            f"{other.name} has the certificate of {certified}, but each node needs its own; create "
+            f"one with `kvorum cert node {other.name}`"
         )
 
 
@@ -263,8 +263,8 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
     name = members.get(other.identity)
     if name is not None and name != other.name:
         raise HandshakeRejected(
-            f"{other.name} uses the data directory of {name}: two nodes with one identity; "
-            f"give {other.name} its own --data directory"
+            f"{other.name} uses the data directory of {name}, so both nodes have the same "
+            f"identity; give {other.name} its own --data directory"
         )
     if name is None and other.fresh and other.name not in own.expected:
         _reject_unexpected(own, other)
@@ -299,9 +299,9 @@ def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
 def _reject_removed(own: LocalNode, other: PeerHello) -> None:
     if other.name in {member.name for member in own.members}:
         raise Removed(
-            f"this data directory of {other.name} was removed from the cluster of {own.name}, and "
-            f"another node now uses the name {other.name}; stop this node and delete its data "
-            "directory"
+            f"the node {other.name} that used this data directory was removed from the cluster of "
+            f"{own.name}, and another node now has its name; stop the removed node and delete its "
+            "data directory"
         )
     raise Removed(
         f"{other.name} was removed from the cluster of {own.name}; to bring it back, give it "

@@ -654,7 +654,10 @@ class PeerStreams:
         if own.bootstrap is None and is_ours and is_named:
             problem = bootstrap_error(bootstrap, PROTOCOLS)
             if problem:
-                raise MalformedFrame(f"invalid bootstrap record: {problem}")
+                raise MalformedFrame(
+                    "the peer sent an invalid bootstrap record (the cluster's initial members and "
+                    f"settings): {problem}"
+                )
             self._first_members = [
                 Contact(one.address, one.name, one.identity)
                 for one in members

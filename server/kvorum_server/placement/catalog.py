@@ -151,8 +151,8 @@ class CatalogMachine:
             limit = self._config.request_bytes_max
             return Error(
                 code=ErrorCode.LIMIT_EXCEEDED,
-                message=f"the request has {submission.ByteSize()} bytes; request_bytes_max is "
-                f"{limit}",
+                message=f"the request has {submission.ByteSize()} bytes, which exceeds "
+                f"request_bytes_max ({limit})",
             )
         arm = submission.WhichOneof("command")
         if arm is None:
@@ -260,7 +260,8 @@ class CatalogMachine:
         if submission.session:
             return Error(
                 code=ErrorCode.SESSION_EXPIRED,
-                message="the catalog (group 0) does not support sessions; nothing was applied",
+                message="commands that change cluster metadata (group 0) cannot use a client "
+                "session; nothing was applied, so send the command again without a session",
             )
         arm = submission.WhichOneof("command")
         if arm == "hash_state":
@@ -271,7 +272,8 @@ class CatalogMachine:
         if arm not in CATALOG_COMMANDS:
             return Error(
                 code=ErrorCode.MALFORMED,
-                message="the request contains no command that the catalog (group 0) supports",
+                message="the request was sent to group 0, which stores cluster metadata, but "
+                "contains no command that this group supports",
             )
         if arm in _USER_COMMANDS:
             return self._change_users(submission, index)
@@ -379,7 +381,8 @@ class CatalogMachine:
         member = self.roster.members.get(described.identity)
         if member is None:
             raise CatalogRejection(
-                f"node {described.identity:016x} is not a member of this cluster"
+                f"cannot update the details of node {described.identity:016x}: it is not a member "
+                "of this cluster"
             )
         if described.supported_level < self._level:
             raise CatalogRejection(self._too_old(described.name))

@@ -130,7 +130,9 @@ class Roster:
         """Allow the node named in `command` to join the cluster."""
         member = self.named(command.name)
         if member is not None and not member.leaving_since:
-            raise CatalogRejection(f"{command.name} is a member already, at {member.address}")
+            raise CatalogRejection(
+                f"cannot add the node: {command.name} is a member already, at {member.address}"
+            )
         self._check_address(command.address, command.name)
         others = [expected for name, expected in self.expected.items() if name != command.name]
         if len(self.members) + len(others) >= MEMBERS_MAX:
@@ -159,8 +161,8 @@ class Roster:
         for expected in self.expected.values():
             if expected.address == address and expected.name != name:
                 raise CatalogRejection(
-                    f"{address} is reserved for {expected.name}, which was added but has not "
-                    "joined yet; choose another address"
+                    f"{address} is reserved for node {expected.name}, which was added to the "
+                    "cluster but has not joined yet; choose another address"
                 )
 
     def replace(self, command: ReplaceMember) -> None:
@@ -250,10 +252,12 @@ class Roster:
         """Promote a learner to a voter."""
         expected = self.expected.get(name)
         if expected is not None and self.named(name) is None:
-            raise CatalogRejection(f"{name} has not joined yet; start it first")
+            raise CatalogRejection(
+                f"cannot promote {name} to a voter: it has not joined yet; start it first"
+            )
         member = self._known(name)
         if member.leaving_since:
-            raise CatalogRejection(f"{name} is leaving; it cannot be promoted")
+            raise CatalogRejection(f"cannot promote {name} to a voter: it is leaving the cluster")
         if not member.learner:
             return
         if not self.is_spread:
@@ -305,8 +309,9 @@ class Roster:
             return
         if not self.is_spread:
             raise CatalogRejection(
-                f"cannot drain {command.name}: the cluster has only one partition, which every "
-                "member holds; remove the member, or transfer its leadership"
+                f"cannot drain {command.name}: the cluster has only one partition and every member "
+                "holds a replica of it, so no replica can move; remove the member, or transfer its "
+                "leadership"
             )
         self._check_capacity_without(member)
         member.draining = True
@@ -326,8 +331,8 @@ class Roster:
         )
         if others < needed:
             raise CatalogRejection(
-                f"partitions have {needed} replicas, but only {others} nodes could hold them "
-                f"without {member.name}; add another member first, or replace it"
+                f"each partition needs {needed} replicas, but only {others} nodes could hold them "
+                f"without {member.name}; add another member first, or replace {member.name}"
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
@@ -363,7 +368,10 @@ class Roster:
                 "each replica of a partition must be placed on a different member of the cluster"
             )
         if not any(seat.voter for seat in command.seats):
-            raise CatalogRejection("the placement of a partition must include at least one voter")
+            raise CatalogRejection(
+                "at least one replica of a partition must be a voter; the requested placement has "
+                "none"
+            )
         del placement.seats[:]
         placement.seats.extend(command.seats)
         placement.version = version
@@ -374,7 +382,9 @@ class Roster:
         """
         known = self.reports.get(report.group)
         if report.group not in self.placements:
-            raise CatalogRejection(f"there is no group {report.group}")
+            raise CatalogRejection(
+                f"cannot record the reported voters and learners: there is no group {report.group}"
+            )
         if known is not None and report.index <= known.index:
             return
         self.reports[report.group] = report

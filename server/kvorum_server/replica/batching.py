@@ -254,7 +254,9 @@ def only_renewals(admitted: Admitted) -> Admitted:
     if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
         return admitted
     rejection = error_result(
-        INVALID_REQUEST, "a batch marked as urgent may contain only LeaseKeepAlive commands"
+        INVALID_REQUEST,
+        "a batch marked as urgent may contain only LeaseKeepAlive commands; send other commands in "
+        "a normal batch",
     )
     ids = admitted.ids + admitted.rejected_ids
     rejections = [rejection] * len(admitted.ids) + admitted.rejections

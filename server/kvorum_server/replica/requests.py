@@ -446,7 +446,10 @@ class Requests:
     def close(self, outbox: Outbox) -> None:
         """Fail all pending commands and queries, because the replica was removed."""
         self.lose_leadership(outbox)
-        result = error_result(WRONG_GROUP, "this node no longer has a replica of the group")
+        result = error_result(
+            WRONG_GROUP,
+            "this node no longer has a replica of the requested group; try another node",
+        )
         for connection, request in self.reads.close():
             self._replica.reply(connection, [request], [result], outbox)
 

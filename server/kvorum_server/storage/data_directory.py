@@ -152,7 +152,8 @@ def _check_log_exists(data: Path) -> None:
     log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
         raise IncompleteDirectory(
-            f"{state} holds the state of a node, but {log} has no write-ahead log"
+            f"the data directory is incomplete: {state} holds the state of a node, but {log} has "
+            "no write-ahead log"
         )
 
 
@@ -177,8 +178,8 @@ def check_owner(data: Path, identity: NodeId) -> None:
     owner = _owner(state / IDENTITY_FILE)
     if owner not in ("", f"{identity:016x}"):
         raise IncompleteDirectory(
-            f"{state} is the state of node {owner}, but {data / LOG_DIRECTORY} is the log of "
-            f"{identity:016x}"
+            f"the data directory mixes two nodes: {state} is the state of node {owner}, but "
+            f"{data / LOG_DIRECTORY} is the log of node {identity:016x}"
         )
 
 
@@ -208,7 +209,8 @@ def check_state_not_empty(data: Path) -> None:
         is_empty = state.is_dir() and all(path.name == DISK_FILE for path in state.iterdir())
     if is_empty:
         raise IncompleteDirectory(
-            f"{data / LOG_DIRECTORY} is the log of a node, but {state} is empty",
+            f"the data directory is incomplete: {data / LOG_DIRECTORY} holds the write-ahead log "
+            f"of a node, but the database directory {state} is empty",
             f"run `echo lost > {state / DAMAGE_FILE}` so that the node fetches the state from its "
             "peers",
         )

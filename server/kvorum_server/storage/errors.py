@@ -120,8 +120,8 @@ class WalDamage(StorageError):
 class DiskFailure(StorageError):
     """A log write or sync failed. The disk's contents are unknown, so the process must stop."""
 
-    def __init__(self, action: str, reason: str) -> None:
-        super().__init__(f"cannot {action} the write-ahead log: {reason}; the node stops")
+    def __init__(self, problem: str, reason: str) -> None:
+        super().__init__(f"{problem}: {reason}; the node stops")
 
 
 class EngineDamage(StorageError):

@@ -183,7 +183,7 @@ class ReadOnlyDisk:
         self._descriptors: list[LocalFile] = []
         self._lock: int | None = None
         if not path.is_dir():
-            raise DirectoryUnusable(str(path), "no such directory")
+            raise DirectoryUnusable(str(path), "the directory does not exist")
         try:
             self._lock = os.open(path / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
@@ -247,7 +247,8 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
         raise DirectoryInUse(str(directory)) from None
     except OSError as error:
         raise DirectoryUnusable(
-            str(directory), f"its file system does not support file locks ({error.strerror})"
+            str(directory),
+            f"the directory's file system does not support file locks ({error.strerror})",
         ) from error
 
 

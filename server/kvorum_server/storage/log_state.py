@@ -77,7 +77,8 @@ class ReplicaState:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
             raise CorruptRecord(
-                f"the state record of replica {replica} is malformed: {error}"
+                f"the write-ahead log record with the Raft state of replica {replica} is "
+                f"malformed: {error}"
             ) from error
         index, start_term, stamp, checkpoint, last = rest
         configuration = decode_configuration(body[_REPLICA_STATE.size :])
@@ -263,11 +264,14 @@ class LogState:
             orphan = isinstance(record, EntrySkipped | StateLost) and group not in result.replicas
             if not isinstance(record, begins) or orphan:
                 raise CorruptRecord(
-                    f"the segment header contains an unexpected {type(record).__name__} record"
+                    "the header of a write-ahead log segment contains an unexpected "
+                    f"{type(record).__name__} record"
                 )
             result.apply(record)
         if not result.identity:
-            raise CorruptRecord("the segment header lacks the node identity")
+            raise CorruptRecord(
+                "the header of a write-ahead log segment lacks the id of the node that wrote it"
+            )
         return result
 
     def check_invariants(self) -> None:

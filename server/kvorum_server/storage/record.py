@@ -428,7 +428,8 @@ def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Recor
             return ClusterRecovered(body)
         case _:
             raise CorruptRecord(
-                f"unknown record kind {kind}, or invalid body length {len(body)} for that kind"
+                f"a write-ahead log record has the unknown record kind {kind}, or a body length "
+                f"({len(body)} bytes) that is invalid for its kind"
             )
 
 
@@ -464,13 +465,16 @@ def decode_entries(body: bytes) -> tuple[Entry, ...]:
         offset += _ENTRY.size
         kind = _ENTRY_KINDS.get(number)
         if kind is None:
-            raise CorruptRecord(f"entry {index} has the unknown kind {number}")
+            raise CorruptRecord(
+                f"log entry {index} has the unknown kind {number}, which is not a valid entry type"
+            )
         payload = body[offset : offset + size]
         offset += size
         entries.append(Entry(index, term, kind, stamp, level, payload))
         index += 1
     if offset != len(body) or not entries:
         raise CorruptRecord(
-            f"a record with {count} log entries must have {offset} bytes, but has {len(body)}"
+            f"a write-ahead log record is empty or has the wrong length: its {count} entries need "
+            f"{offset} bytes, but it has {len(body)}"
         )
     return tuple(entries)

@@ -122,7 +122,8 @@ class FoundLog:
             raise WalDamage(
                 segment_name(self.segments[0].number - 1),
                 0,
-                f"entries {state.start_index + 1} to {first - 1} of group {group} are missing",
+                f"entries {state.start_index + 1} to {first - 1} of group {group} are missing from "
+                "the write-ahead log",
             )
         return RecoveredReplica(
             group,
@@ -186,8 +187,8 @@ class LogReader:
                     raise WalDamage(
                         segment_name(expected),
                         0,
-                        "the segment is missing: this log file does not exist, but the rest of "
-                        "the log requires it",
+                        "the segment is missing: the numbered files of the write-ahead log have a "
+                        "gap",
                     )
                 file = disk.open(segment_name(number))
                 opened.callback(file.close)
@@ -199,8 +200,8 @@ class LogReader:
                 raise WalDamage(
                     segment_name(missing),
                     0,
-                    "the segment is missing: this log file does not exist, but the rest of the "
-                    "log requires it",
+                    "the segment is missing: the write-ahead log had this file earlier, but now "
+                    "ends before it",
                 )
             self._check_claims()
             opened.pop_all()
@@ -243,7 +244,8 @@ class LogReader:
             return segment_name(self.end.segment), self.end.offset, _UNREADABLE
         if state != self.state:
             raise CorruptRecord(
-                "the segment header does not match the records of the earlier segments"
+                "the header of a write-ahead log segment does not match the state recorded in the "
+                "earlier segments"
             )
         return None
 

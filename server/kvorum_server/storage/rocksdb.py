@@ -302,8 +302,8 @@ class RocksEngine:
                 raise EngineDamage(
                     "open",
                     self._directory,
-                    "the database has rows but no format number: the key that records the "
-                    "version of its storage format is missing",
+                    "the database contains data but no format number, so the version of its "
+                    "storage format is unknown",
                 )
             cursor.check()
             if not read_only:

@@ -164,12 +164,14 @@ class MetaRow:
         """
         found = int.from_bytes(row[:2], "big")
         if found > ROWS_FORMAT:
-            raise NewerFormat(f"the replica state with row key prefix {space}", found, ROWS_FORMAT)
+            raise NewerFormat(
+                f"the stored state of a replica (RocksDB key prefix {space})", found, ROWS_FORMAT
+            )
         if found != ROWS_FORMAT or len(row) != _META.size:
             raise DamagedRows(
                 space,
-                f"the replica's metadata row is corrupt: it has storage format version {found} "
-                f"and {len(row)} bytes, but must have version {ROWS_FORMAT} and {_META.size} bytes",
+                f"the replica's metadata is corrupt: expected storage format version {ROWS_FORMAT} "
+                f"and {_META.size} bytes, but found version {found} and {len(row)} bytes",
             )
         _, index, term, stamp, revision, compacted_revision = _META.unpack(row)
         return cls(index, term, stamp, revision, compacted_revision)

@@ -121,8 +121,9 @@ def check_prefix(data: bytes, number: int) -> None:
         raise NewerFormat(segment_name(number), version, FORMAT)
     if (found_number, size_bytes) != (number, len(data)):
         raise CorruptRecord(
-            f"the header describes segment {found_number} with {size_bytes} bytes, but the file "
-            f"is segment {number} with {len(data)} bytes"
+            f"the header of a write-ahead log file describes segment {found_number} with "
+            f"{size_bytes} bytes, but the file is named as segment {number} and has {len(data)} "
+            "bytes"
         )
 
 
@@ -242,7 +243,7 @@ def decode_start(frames: Sequence[Frame]) -> tuple[int, LogState]:
     """
     if not frames or frames[0][0] != RecordKind.SEGMENT_START or len(frames[0][3]) != _START.size:
         raise CorruptRecord(
-            "the log segment lacks its start record, which must be the first record in the file"
+            "the write-ahead log segment does not begin with a valid segment start record"
         )
     (previous_end,) = _START.unpack(frames[0][3])
     return previous_end, LogState.from_frames(frames[1:])

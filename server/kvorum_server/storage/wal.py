@@ -132,7 +132,7 @@ class WriteAheadLog:
         except NoSpaceLeft:
             raise
         except OSError as error:
-            raise DiskFailure("open", str(error)) from error
+            raise DiskFailure("cannot open the write-ahead log", str(error)) from error
         with ExitStack() as opened:
             opened.callback(found.close)
             replicas = found.recovered_replicas()
@@ -242,7 +242,7 @@ class WriteAheadLog:
                 self._make_durable()
         except OSError as error:
             self._failed = True
-            raise DiskFailure("sync", str(error)) from error
+            raise DiskFailure("cannot sync the write-ahead log", str(error)) from error
         finally:
             self._syncing = False
 
@@ -303,7 +303,7 @@ class WriteAheadLog:
             current.file.write(offset, data)
         except OSError as error:
             self._failed = True
-            raise DiskFailure("write", str(error)) from error
+            raise DiskFailure("cannot write the write-ahead log", str(error)) from error
         self._end = Position(number, offset + len(data))
         self._claim = self._durable
         if not self._unsynced or self._unsynced[-1] is not current:
@@ -346,7 +346,9 @@ class WriteAheadLog:
             raise
         except OSError as error:
             self._failed = True
-            raise DiskFailure("allocate a segment of", str(error)) from error
+            raise DiskFailure(
+                "cannot allocate a segment of the write-ahead log", str(error)
+            ) from error
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
         """Create a zero-filled segment whose name and blocks are durable before it is used.
@@ -390,7 +392,9 @@ class WriteAheadLog:
             self._disk.sync_directory()
         except OSError as error:
             self._failed = True
-            raise DiskFailure("remove a segment of", str(error)) from error
+            raise DiskFailure(
+                "cannot remove a segment of the write-ahead log", str(error)
+            ) from error
         self._spares.pop()
         self._disk_bytes -= newest.size_bytes
         return True
@@ -401,7 +405,7 @@ class WriteAheadLog:
             self._extent.write(self._durable_boot, newest.number)
         except OSError as error:
             self._failed = True
-            raise DiskFailure("write", str(error)) from error
+            raise DiskFailure("cannot write the write-ahead log", str(error)) from error
 
     def _allocate_spares(self) -> None:
         """Preallocate empty log files until SPARE_SEGMENTS of them exist or the disk is full."""

@@ -62,7 +62,10 @@ class NodeDialler:
                 serial = opened.names.serial
                 if self.is_revoked(serial):
                     await opened.close()
-                    raise StreamBroken(f"its certificate {serial} is revoked")
+                    raise StreamBroken(
+                        f"the peer's certificate {serial} is revoked; give that node a new "
+                        "certificate"
+                    )
                 return opened
         return await dial(address, method, frame_bytes_max=frame_bytes_max, token=token)
 

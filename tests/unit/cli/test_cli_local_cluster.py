@@ -132,7 +132,7 @@ def test_data_without_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "n2").mkdir()
     code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, Wanted()))
     assert code == Exit.REFUSED
-    assert "holds n2 but no cluster.json" in line
+    assert "the node directories n2 but no cluster.json" in line
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"format": 1}', '{"format": 1, "nodes": [{}]}'])
@@ -146,7 +146,7 @@ def test_corrupt_manifest_is_rejected(tmp_path: Path, content: str) -> None:
 def test_newer_manifest_format_is_rejected(tmp_path: Path) -> None:
     (tmp_path / MANIFEST).write_text('{"format": 2}')
     assert (
-        "has format 2, but this kvorum supports only format 1"
+        "has format version 2, but this kvorum supports only version 1"
         in failure_of(lambda: load_manifest(tmp_path))[1]
     )
 

@@ -116,7 +116,8 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
 "the txn is too long; "
         "it may have at most 100000 lines"
 )),
-        ("then\n put a 1" + " 1" * 1_000_000, 2, "'1' is not expected here; quote a key or value "
+        ("then\n put a 1" + " 1" * 1_000_000, 2,
+         "the word '1' is not expected after the end of the statement; quote a key or value "
          "that contains spaces"),
         ("wehn\n", 1, "'wehn' appears before the first heading; begin with 'when' or 'then'; "
          "did you mean 'when'?"),
@@ -124,29 +125,33 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
          "incr, txn; did you mean 'put'?"),
         ("when\n valeu a = 1", 2, "'valeu' is not a condition; use value, version, "
          "create_revision, mod_revision, exists or absent; did you mean 'value'?"),
-        ("when\n value a == 1", 2, "the key must be followed by one of = != < >; "
+        ("when\n value a == 1", 2, "in a condition, the key must be followed by one of = != < >; "
             "write 'value KEY = ...'"),
-        ("when\n version a = x", 2, "the number is 'x'; it must be an integer"),
-        ("when\n value a", 2, "the relation is missing at the end of the line"),
-        ("then\n put a", 2, "the value is missing at the end of the line"),
-        ("then\n put a b c", 2, "'c' is not expected here; quote a key or value that "
+        ("when\n version a = x", 2, "the number is 'x', but must be an integer"),
+        ("when\n value a", 2,
+         "incomplete statement: the relation is missing at the end of the line"),
+        ("then\n put a", 2, "incomplete statement: the value is missing at the end of the line"),
+        ("then\n put a b c", 2,
+         "the word 'c' is not expected after the end of the statement; quote a key or value that "
          "contains spaces"),
-        ("then\n delete prefix", 2, "the prefix is missing at the end of the line"),
+        ("then\n delete prefix", 2,
+         "incomplete statement: the prefix is missing at the end of the line"),
         ("then\n scan a", 2, "scan must be followed by 'prefix ...' or 'from ... to ...'"),
         ("then\n scan prefix a limit -1", 2, "the limit is -1; it must be from 1 to 4294967295"),
-        ("then\n incr a by one", 2, "the number is 'one'; it must be an integer"),
+        ("then\n incr a by one", 2, "the number is 'one', but must be an integer"),
         ('then\n put a "b', 2, "unbalanced quotes at '\"b'; put quotes around the whole word, "
          'and write \\" for a quote inside it'),
         ('then\n put a b"c"', 2, "unbalanced quotes at 'b\"c\"'; put quotes around the whole "
          'word, and write \\" for a quote inside it'),
         ('then\n put a "\\q"', 2, '\\q is not a valid escape; use \\n \\t \\r \\" \\\\ and \\xNN'),
-        ("then\nthen", 2, "'then' appears twice in this txn"),
+        ("then\nthen", 2, "the line 'then' appears twice in this txn; merge the two sections"),
         ("then\n get a\nwhen", 3, "'when' must come before 'then' and 'else'"),
         ("then\n get a\nend", 3, "'end' has no matching 'txn' line"),
         ("then\n txn\n then\n  get a", 4, "the txn that starts on line 2 has no 'end' line"),
         ("then\n txn\n end", 2, "the txn does nothing: put operations under 'then'"),
         ("when\n exists a\n put a 1", 3,
-         "'put' is not a condition but an operation; add the line 'then' before it"),
+         "'put' is an operation, but is in the txn's list of conditions; "
+         "add the line 'then' before it"),
     ],
 )  # fmt: skip
 def test_syntax_error_reports_line_number(text: str, line: int, message: str) -> None:

@@ -59,8 +59,8 @@ async def test_session_sends_hello_and_replies() -> None:
     [
         (b"\xff\xff", "not a valid ClientFrame"),
         (frame(put(b"a"), hello=False), "must carry a hello"),
-        (frame(wire_version=9), "client wire version 9; this node speaks 1"),
-        (frame(cluster_id=b"x"), "wants cluster 78, this node belongs to 6363"),
+        (frame(wire_version=9), "wire version 9, but this node supports only version 1"),
+        (frame(cluster_id=b"x"), "expects cluster 78, but this node belongs to cluster 6363"),
         (frame(namespace="n"), "does not support namespaces"),
         (frame(credential=b"c"), "or credentials"),
         (

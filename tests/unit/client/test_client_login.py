@@ -269,7 +269,7 @@ def test_missing_password_file_is_named_in_error() -> None:
     ("arguments", "reason"),
     [
         (("a", "b", None, None, True, True), "a key or a range"),
-        ((None, None, None, None, True, False), "permissions require keys"),
+        ((None, None, None, None, True, False), "permissions must name the keys"),
         (("a", None, None, None, False, False), "must allow read, write or both"),
     ],
 )

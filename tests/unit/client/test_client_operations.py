@@ -181,7 +181,7 @@ def test_range_within_one_tag_is_not_wide() -> None:
 def test_invalid_objects_in_txn_are_rejected() -> None:
     with pytest.raises(TypeError, match="a txn operation must be"):
         message_of(Txn(then=["put"]))  # type: ignore[list-item]
-    with pytest.raises(TypeError, match="'when' must contain conditions"):
+    with pytest.raises(TypeError, match="'when' argument of a txn must contain conditions"):
         message_of(Txn(when=[True]))  # type: ignore[list-item]
 
 

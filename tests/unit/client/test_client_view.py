@@ -58,7 +58,7 @@ async def test_wait_for_blocks_until_revision_or_timeout() -> None:
     async with node_and_client() as (node, kv), kv.view(prefix="k") as view:
         await until(lambda: node.watches)
         await view.wait_for()
-        with pytest.raises(DeadlineExceeded, match=r"is at revision 10 after 0\.05 s"):
+        with pytest.raises(DeadlineExceeded, match=r"within 0\.05 s: it is at revision 10,"):
             await view.wait_for(11, timeout=0.05)
         waiting = asyncio.ensure_future(view.wait_for(11))
         node.send_events(event(11))

@@ -74,7 +74,9 @@ async def test_a_range_is_watched_in_every_partition() -> None:
         async with kv.watch(prefix="k", from_revision=1):
             await until(lambda: node.begins[8:] == [1, 1])
         for no_place in ("5", 5.0, {"one": 5}, {1: "5"}, [5]):
-            with pytest.raises(InvalidRequest, match="it must be a revision, or the revisions per"):
+            with pytest.raises(
+                InvalidRequest, match="it must be a revision, or a mapping from partition"
+            ):
                 await anext(kv.watch(prefix="k", from_revision=no_place))  # type: ignore[arg-type]
         with pytest.raises(InvalidRequest, match="from_revision has revisions for groups"):
             await anext(kv.watch(prefix="k", from_revision={1: 5}))

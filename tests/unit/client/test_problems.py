@@ -41,9 +41,9 @@ def test_a_healthy_cluster_has_no_problems() -> None:
 
 
 def test_one_dead_node_warns_of_lost_fault_tolerance() -> None:
-    dead = (("h3:7400", "h3:7400 gave no status: connection refused"),)
+    dead = (("h3:7400", "the node at h3:7400 gave no status: connection refused"),)
     assert messages_of(node(1), node(2), unreachable=dead) == [
-        "warning: n3 does not answer: h3:7400 gave no status: connection refused",
+        "warning: n3 does not answer: the node at h3:7400 gave no status: connection refused",
         "warning: one more failure stops writes to the catalog and partition 1: only n1 and n2 of "
         "3 voters respond",
     ]

@@ -23,7 +23,7 @@ SAMPLES: tuple[errors.StorageError, ...] = (
     errors.DirectoryGone("data/log"),
     errors.NewerFormat("0000000000000001.wal", 3, 2),
     errors.WalDamage("0000000000000001.wal", 640, "the segment is missing"),
-    errors.DiskFailure("sync", "input/output error"),
+    errors.DiskFailure("cannot sync the write-ahead log", "input/output error"),
     errors.EngineDamage("read", "data/state", "Corruption: block checksum mismatch"),
     errors.StateDamaged(1, 2, 3),
     errors.StateBeyondRepair(errors.StateDamaged(1, 2, 3), 1),

@@ -261,7 +261,7 @@ def test_missing_duplicated_or_reordered_blocks_are_detected() -> None:
     head = data[: PREAMBLE.size]
     for order in ([0, 1, 2, 4, 5, 6, 7], [0, 1, 2, 3, 3, 4, 5, 6, 7], [0, 1, 3, 2, 4, 5, 6, 7]):
         moved = head + b"".join(blocks[number] for number in order)
-        assert "checksum of this block does not match" in str(refused(moved))
+        assert "checksum of a block in the backup file does not match" in str(refused(moved))
 
 
 def test_block_from_another_backup_is_detected() -> None:
@@ -296,12 +296,12 @@ IN_GROUP = WITH_HEADER + block(WITH_HEADER, BlockKind.GROUP, 0, GROUP)
 @pytest.mark.parametrize(
     ("before", "kind", "payload", "reason"),
     [
-        (PLAIN, BlockKind.GROUP, GROUP, "expected the header"),
+        (PLAIN, BlockKind.GROUP, GROUP, "must begin with a header block"),
         (PLAIN, BlockKind.HEADER, b"\xff", "not a valid BackupHeader message"),
-        (WITH_HEADER, BlockKind.ITEMS, b"", "a block of kind 3 is not allowed at this position"),
-        (WITH_HEADER, BlockKind.LEASES, b"", "a block of kind 5 is not allowed at this position"),
-        (WITH_HEADER, BlockKind.HEADER, b"", "a block of kind 1 is not allowed at this position"),
-        (WITH_HEADER, 9, b"", "a block of kind 9 is not allowed at this position"),
+        (WITH_HEADER, BlockKind.ITEMS, b"", "kind 3, which is unknown or not allowed"),
+        (WITH_HEADER, BlockKind.LEASES, b"", "kind 5, which is unknown or not allowed"),
+        (WITH_HEADER, BlockKind.HEADER, b"", "kind 1, which is unknown or not allowed"),
+        (WITH_HEADER, 9, b"", "kind 9, which is unknown or not allowed"),
         (WITH_HEADER, BlockKind.GROUP, b"\xff", "not a valid BackupGroup message"),
         (IN_GROUP, BlockKind.GROUP, GROUP, "group 1 is out of order"),
         (IN_GROUP, BlockKind.TRAILER, b"\xff", "not a valid BackupTrailer message"),
@@ -338,7 +338,9 @@ def test_malformed_items_are_reported_with_offset(count: int, payload: bytes, of
 
 
 def test_malformed_leases_are_rejected() -> None:
-    with pytest.raises(CorruptBackup, match="the block ends with an incomplete lease record"):
+    with pytest.raises(
+        CorruptBackup, match="a block of the backup file ends with an incomplete lease record"
+    ):
         LeasesBlock("a.kvb", 100, 2, encode_lease(*LEASES[0])).leases()
 
 

@@ -34,8 +34,8 @@ def test_hash_is_stable() -> None:
     [
         ("", "the node list is empty"),
         (" , ", "must be name=host:port"),
-        ("n1", "'n1' must be name=host:port"),
-        ("n1=h:1,,n2=h:2", "'' must be name=host:port"),
+        ("n1", "'n1' in the node list must be name=host:port"),
+        ("n1=h:1,,n2=h:2", "'' in the node list must be name=host:port"),
         ("n1=h:1,n1=h:2", "the name 'n1' appears twice"),
         ("n1=h:1,n2=h:1", "the address 'h:1' appears twice"),
         ("n 1=h:1", "'n 1' is not a valid node name"),

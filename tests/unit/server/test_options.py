@@ -88,7 +88,7 @@ def test_sizes_and_durations_accept_suffixes(flag: str, text: str, value: int) -
 
 def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "sessions_max = 'x'\n")
-    expected = "'x'; it must be an integer of at least 1"
+    expected = "'x'; the value must be an integer of at least 1"
     assert reason(["--sessions-max", "x"]) == f"--sessions-max is {expected}"
     assert reason([], {"KVORUM_SESSIONS_MAX": "x"}) == f"KVORUM_SESSIONS_MAX is {expected}"
     assert reason(["--config", file]) == f"sessions_max in {file} is {expected}"
@@ -96,20 +96,21 @@ def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "-1", "0", "1.5", "1e3", "ten", "5 apples", "9" * 5000, "٣"])
 def test_invalid_count_is_rejected(text: str) -> None:
-    assert "it must be an integer of at least 1" in reason(["--partitions", text])
+    assert "the value must be an integer of at least 1" in reason(["--partitions", text])
 
 
 @pytest.mark.parametrize("literal", ["true", "1.5", "[1]", "2026-01-01"])
 def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> None:
     number = write(tmp_path / "number.toml", f"tick_ms = {literal}\n")
     text = write(tmp_path / "text.toml", f"name = {literal}\n")
-    assert "it must be an integer of at least 1" in reason(["--config", number])
-    assert "it must be a quoted string" in reason(["--config", text])
+    assert "the value must be an integer of at least 1" in reason(["--config", number])
+    assert "the value must be a quoted string" in reason(["--config", text])
 
 
 def test_size_suffix_on_duration_is_rejected() -> None:
     assert reason(["--tick-ms", "1MiB"]) == (
-        "--tick-ms is '1MiB'; it must be an integer of at least 1, with or without h, min, s, ms"
+        "--tick-ms is '1MiB'; the value must be an integer of at least 1, with or without h, min, "
+        "s, ms"
     )
 
 
@@ -224,13 +225,16 @@ def test_oversized_or_deeply_nested_file_is_rejected(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", CHOICES)
 def test_invalid_choice_is_rejected(name: str) -> None:
     expected = " or ".join(CHOICES[name])
-    assert reason([flag_of(name), "loud"]) == f"{flag_of(name)} is 'loud'; it must be {expected}"
+    assert (
+        reason([flag_of(name), "loud"])
+        == f"{flag_of(name)} is 'loud'; the value must be {expected}"
+    )
 
 
 @pytest.mark.parametrize("flag", ["--listen", "--name", "--initial-cluster"])
 def test_addresses_and_names_are_validated_on_load(flag: str) -> None:
     message = reason([flag, "no place!"])
-    assert message.startswith(f"{flag} is 'no place!': ")
+    assert message.startswith(f"{flag} is 'no place!', which is invalid: ")
 
 
 def test_options_that_contradict_each_other_are_both_named() -> None:

@@ -131,7 +131,7 @@ def test_stale_or_invalid_placement_is_rejected() -> None:
         cluster.roster.place(change, cluster.next())
     wrong = {
         "there is no partition 0": PlaceGroup(),
-        "at least one voter": PlaceGroup(group=1),
+        "must be a voter": PlaceGroup(group=1),
         "on a different member": PlaceGroup(group=1, seats=[{"identity": 99}]),
     }
     for reason, command in wrong.items():

@@ -101,5 +101,8 @@ def decompress(data: bytes, encoding: bytes, bytes_max: int) -> bytes | None:
     if len(message) > bytes_max:
         return None
     if not decompressor.eof or decompressor.unused_data:
-        raise BadRequest(Status.INTERNAL, f"a message is not valid {encoding.decode()} data")
+        raise BadRequest(
+            Status.INTERNAL,
+            f"cannot decompress a request message: it is not valid {encoding.decode()} data",
+        )
     return message

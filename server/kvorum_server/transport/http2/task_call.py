@@ -113,7 +113,7 @@ class TaskCall:
         call has ended.
         """
         if self.call.is_over:
-            raise StreamBroken("the stream is closed")
+            raise StreamBroken("cannot send the response: the stream is closed")
         self.call.send(message)
 
     @property

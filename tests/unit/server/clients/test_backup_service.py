@@ -120,7 +120,7 @@ async def test_node_that_stays_behind_returns_unavailable() -> None:
     node.fill(1)
     (rejection,) = await request_backup(node, revision_min=9)
     assert rejection.error.code == UNAVAILABLE
-    assert "is at revision 2 and has not reached 9" in rejection.error.message
+    assert "is at revision 2 and has not reached revision 9" in rejection.error.message
 
 
 async def test_absent_group_and_missing_cluster_are_rejected() -> None:

@@ -78,8 +78,14 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     [
         (b"\xff\xff", "not a valid WatchFrame"),
         (request_frame(hello=False), "must carry a hello"),
-        (request_frame(WatchCreate(key=b"k")), "id 0 is not greater than 0: ids must increase"),
-        (request_frame(*[WatchCreate(watch=3, key=b"k")] * 2), "id 3 is not greater than 3"),
+        (
+            request_frame(WatchCreate(key=b"k")),
+            "id 0 is not greater than the previous id 0: watch ids on a stream must increase",
+        ),
+        (
+            request_frame(*[WatchCreate(watch=3, key=b"k")] * 2),
+            "id 3 is not greater than the previous id 3",
+        ),
     ],
 )
 async def test_invalid_frame_closes_stream_with_reason(frame: bytes, reason: str) -> None:

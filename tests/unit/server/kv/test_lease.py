@@ -89,7 +89,9 @@ def test_keys_of_missing_lease_are_corruption() -> None:
     table.begin(60).move(escape(b"a"), 0, 1)
     table.finish()
     table.engine.write({table_prefix(1, Rows.LEASE) + LEASE_ID.pack(1): None})
-    with pytest.raises(DamagedRows, match=r"attached to missing leases: \[1\]"):
+    with pytest.raises(
+        DamagedRows, match=r"attached to missing leases; the ids of these leases are \[1\]"
+    ):
         table.restart()
 
 

@@ -155,7 +155,9 @@ def test_dangling_history_pointer_is_corruption() -> None:
     harness.put(b"a", b"1")
     harness.put(b"a", b"2")
     harness.engine.write({key: None for key, _ in table(harness, Table.EVENT)})
-    with pytest.raises(DamagedRows, match="revision 2, but its event row is missing"):
+    with pytest.raises(
+        DamagedRows, match="revision 2, but the change event of that revision is missing"
+    ):
         History(SPACE).version_at(harness.engine, b"a", 2)
 
 

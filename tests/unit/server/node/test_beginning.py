@@ -67,19 +67,20 @@ def test_valid_write_quorum_is_accepted() -> None:
             CONFIG,
             InitialCluster.parse("n1=h1:7400"),
             "n1",
-            "data, whose cluster was created with n1=h1:7400,n2=h2:7400,n3=h3:7400; list",
+            "data: that cluster was created with n1=h1:7400,n2=h2:7400,n3=h3:7400; list",
         ),
         (
             config_with(consensus="raft"),
             THREE,
             "n1",
-            "consensus is raft, but the cluster of data has paxos, which cannot be changed; omit",
+            "consensus is raft, but the cluster stored in data was created with paxos, which "
+            "cannot be changed; omit",
         ),
         (
             config_with(write_quorum=2),
             None,
             "n1",
-            "write_quorum is 2, but the cluster of data has 3, which",
+            "write_quorum is 2, but the cluster stored in data was created with 3, which",
         ),
         (CONFIG, THREE, "n2", "name is 'n1', but data is the data directory of 'n2'"),
     ],

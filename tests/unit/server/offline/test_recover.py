@@ -100,7 +100,9 @@ def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
 def test_an_entry_with_another_checksum_is_not_skipped(stopped: Path) -> None:
     before = fingerprint(stopped)
     index = place_of(stopped, b"b")
-    with pytest.raises(ToolError, match=r"has checksum [0-9a-f]{8} here, not 00000001"):
+    with pytest.raises(
+        ToolError, match=r"has checksum [0-9a-f]{8} on this node, but you gave 00000001"
+    ):
         skip_entry(stopped, EntryName(GROUP, index, 1))
     assert fingerprint(stopped) == before
 
@@ -110,7 +112,7 @@ def test_an_entry_that_is_applied_is_not_skipped(stopped: Path) -> None:
     node = DiskNode(stopped)
     node.lead()
     node.stop()
-    with pytest.raises(ToolError, match="is applied on this node already"):
+    with pytest.raises(ToolError, match="this node has already applied it"):
         skip_entry(stopped, EntryName(GROUP, index, checksum_shown(stopped, index)))
 
 

@@ -215,7 +215,7 @@ def test_a_missing_segment_is_named(tmp_path: Path) -> None:
     finding = only_finding(checked(tmp_path))
     assert (finding.file, finding.offset) == (f"log/{missing.name}", 0)
     assert finding.message == (
-        "the segment is missing: this log file does not exist, but the rest of the log requires it"
+        "the segment is missing: the numbered files of the write-ahead log have a gap"
     )
 
 
@@ -279,7 +279,7 @@ def test_a_row_of_the_catalog_that_does_not_parse_is_found(data: Path) -> None:
     engine.close()
     finding = only_finding(checked(data))
     assert "group 0, row " in finding.message
-    assert finding.message.endswith("does not parse as a Placement message")
+    assert finding.message.endswith("does not parse as a Placement protobuf message")
 
 
 def test_corruption_found_at_runtime_is_reported(data: Path) -> None:

@@ -171,7 +171,7 @@ def entry(index: int, kind: int, payload: bytes = b"") -> peer_pb2.Entry:
 @pytest.mark.parametrize(
     ("proto", "reason"),
     [
-        (peer_pb2.Envelope(group=1), "an empty message"),
+        (peer_pb2.Envelope(group=1), "message that is empty"),
         (
             peer_pb2.Envelope(append_request=peer_pb2.AppendRequest(entries=[entry(2, 0)])),
             "expected entry 1, got 2",

@@ -49,7 +49,11 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
 @pytest.mark.parametrize(
     ("own", "output", "reason"),
     [
-        (MEMBER, hello(wire_version_min=2, wire_version_max=3), "n2 supports wire versions 2 to 3"),
+        (
+            MEMBER,
+            hello(wire_version_min=2, wire_version_max=3),
+            "n2 supports wire protocol versions 2 to 3",
+        ),
         (MEMBER, hello(wire_version_min=0, wire_version_max=0), "upgrade the older node"),
         (FRESH, hello(FRESH, identity=1), "n1 and n2 have the same identity.*a copy of the other"),
         (
@@ -78,7 +82,7 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
                 MEMBER, removed=frozenset({2}), members=(Contact("h2:7400", "n2", 8),)
             ),
             hello(),
-            "this data directory of n2 was removed .* another node now uses the name n2",
+            "n2 that used this data directory was removed .* another node now has its name",
         ),
         (
             dataclasses.replace(MEMBER, level=2, expected=frozenset({"n4"})),

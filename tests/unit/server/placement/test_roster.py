@@ -170,10 +170,12 @@ def test_invalid_changes_are_rejected_with_reason() -> None:
     rejections: dict[str, Callable[[], None]] = {
         "n1 is a member already, at n1:7400": lambda: scenario.add("n1"),
         "n1:7400 is already the address of n1": lambda: scenario.add("n5", address="n1:7400"),
-        "n4:7400 is reserved for n4": lambda: scenario.add("n5", address="n4:7400"),
+        "n4:7400 is reserved for node n4": lambda: scenario.add("n5", address="n4:7400"),
         "no member is named 'n9'; the members are n1, n2, n3": lambda: scenario.remove("n9"),
         "no node named n9 is expected": lambda: scenario.join("n9", 99),
-        "n4 has not joined yet": lambda: scenario.roster.promote("n4", scenario.next()),
+        "n4 to a voter: it has not joined yet": lambda: scenario.roster.promote(
+            "n4", scenario.next()
+        ),
         "n1 is a member already; choose": lambda: scenario.replace("n2", "n1"),
     }
     for reason, command in rejections.items():

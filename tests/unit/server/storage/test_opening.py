@@ -78,7 +78,7 @@ class Directory:
         (EngineDamage("flush", "s", "IO error: No space left on device"), False),
         (StateDamaged(1, 5, 9), True),
         (DamagedRows(1, "a meta row of 3 bytes"), True),
-        (DiskFailure("sync", "Input/output error"), False),
+        (DiskFailure("cannot sync the write-ahead log", "Input/output error"), False),
     ],
 )
 def test_errors_are_classified_as_state_corruption(error: StorageError, damaged: bool) -> None:
@@ -201,7 +201,9 @@ def test_permission_error_is_reported_as_unusable_directory(
 
 def test_disk_failure_is_not_corruption(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
-    record_corruption(directory.config, DiskFailure("sync", "Input/output error"))
+    record_corruption(
+        directory.config, DiskFailure("cannot sync the write-ahead log", "Input/output error")
+    )
     assert recorded_corruption(tmp_path) == ""
     running = directory.open()
     with pytest.raises(StorageError, match="in use"):

@@ -115,11 +115,11 @@ def test_segment_start_state_round_trips() -> None:
 @pytest.mark.parametrize(
     ("frames", "reason"),
     [
-        ([], "lacks its start record"),
-        (FRAMES, "lacks its start record"),
-        ([start_frames(0, STATE)[0]], "lacks the node identity"),
+        ([], "valid segment start record"),
+        (FRAMES, "valid segment start record"),
+        ([start_frames(0, STATE)[0]], "lacks the id of the node"),
         ([start_frames(0, STATE)[0], FRAMES[1]], "unexpected HardStateChanged"),
-        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "state record of replica 1"),
+        ([start_frames(0, STATE)[0], (12, 1, 1, b"short")], "Raft state of replica 1"),
         ([start_frames(0, STATE)[0], SKIPPED], "unexpected EntrySkipped"),
     ],
 )
@@ -135,7 +135,7 @@ def test_prefix_must_match_segment_number_and_size() -> None:
     check_prefix(whole, 3)
     for data, number, reason in (
         (whole, 4, "describes segment 3 with 100 bytes"),
-        (whole[:-1], 3, "with 99 bytes"),
+        (whole[:-1], 3, "has 99 bytes"),
         (bytes(100), 3, "does not start with a valid log segment header"),
         (b"", 3, "does not start with a valid log segment header"),
     ):

@@ -165,7 +165,9 @@ def test_segment_with_mismatched_start_state_is_corruption() -> None:
     state.replicas[1].hard_state = HardState(9, 9, 0)
     forged = encode_write(Position(2, PREFIX_BYTES), first.claim, start_frames(previous_end, state))
     disk.open(name).write(PREFIX_BYTES, forged)
-    with pytest.raises(WalDamage, match="does not match the records of the earlier segments"):
+    with pytest.raises(
+        WalDamage, match="does not match the state recorded in the earlier segments"
+    ):
         opened(disk)
 
 
