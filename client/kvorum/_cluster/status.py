@@ -281,8 +281,8 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """Return the log index at which the replicas of a group were last checked for identical state,
-    according to the status report `replica`. Return 0 if they were never checked.
+    """Return the Raft log index of the latest check that a group's replicas store identical data,
+    or 0 if there was no check. `replica` is the status report of one of those replicas.
     """
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0

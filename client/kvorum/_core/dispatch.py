@@ -117,7 +117,8 @@ class Dispatcher:
         return [(route, route.session) for route in self._routes.values() if route.session]
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections that the caller should open now.
+        """Return the connections to nodes that are needed for pending requests and are not open
+        yet. This class does no I/O, so the caller must open them.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -394,12 +395,11 @@ class Dispatcher:
         self._to_open.append(link)
 
     def _prepare(self, call: CommandCall, now: float) -> bool:
-        """Serialize the write request `call`, and return whether it can be sent now.
+        """Serialize the write request `call`, and return True. Return False if the write must first
+        wait for its client session to open or to accept more writes.
 
-        If the client uses sessions to deduplicate retries, the write gets the session's next
-        sequence number.
-
-        Return False if the command must wait for a session to open or to have capacity.
+        A client session numbers the writes, so that the cluster can detect retries. If the client
+        uses sessions, the write gets the session's next sequence number.
         """
         if not self.has_sessions:
             call.encode_alone(repeatable=False)

@@ -104,9 +104,10 @@ class WatchRegistry:
         return reader
 
     def end(self, reader: Reader, error: KvorumError | None = None) -> None:
-        """End the watch whose event buffer is `reader`. With an `error`, the application can still
-        read the buffered events before it gets the error; without one, they are discarded.
-        Idempotent.
+        """End a watch, identified by its event buffer `reader`. Idempotent.
+
+        If `error` is given, the application first reads the buffered events and then gets the
+        error. Otherwise the buffered events are discarded.
         """
         if reader not in self._readers:
             return
@@ -127,9 +128,9 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Move up to `count` watch events from the buffer of `reader` to its ready-to-read queue.
-
-        `reader.read()` returns events from that queue. Return False if the buffer was empty.
+        """Hand up to `count` buffered events of a watch over to the application, which then gets
+        them from `reader.read()`. `reader` is the watch's event buffer. Return False if it was
+        empty.
         """
         if not reader.events:
             return False
@@ -199,7 +200,8 @@ class WatchRegistry:
     # --- Shell interface ---
 
     def links_to_open(self) -> list[Link]:
-        """Return the connections that the caller should open now.
+        """Return the connections to nodes that are needed for watches and are not open yet. This
+        class does no I/O, so the caller must open them.
 
         The caller must call `opened` for each connection that succeeds, and `broken` for each that
         fails.
@@ -305,9 +307,8 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Ignore the notification that the event loop was blocked from `since` to `now`.
-
-        The notification exists so that deadlines can be extended, but watches have no deadlines.
+        """Do nothing. This hook is called after the event loop was blocked, so that deadlines can
+        be extended, but watches have no deadlines.
 
         A blocked loop cannot cause a disconnect either, because a silent node is probed first.
         """
@@ -367,7 +368,9 @@ class WatchRegistry:
             self._wait(feed)
 
     def _place(self, now: float) -> None:
-        """Assign each unserved watch subscription to a node, opening connections as needed."""
+        """Choose a node for each watch subscription that does not have one yet. If the chosen node
+        is not connected, request a connection to it.
+        """
         self._assigned_at = now
         for group, feeds in self._waiting.items():
             while feeds:

@@ -114,8 +114,8 @@ class DirectStream(Protocol):
         ...
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None, /) -> None:
-        """Pass each received frame to the callback `consumer` instead of returning it from `read`.
-        Stream errors are still raised by `read`.
+        """Register `consumer` as a callback for received messages. It is called with each message,
+        and `read` no longer returns them. `read` still raises an exception if the stream fails.
         """
         ...
 

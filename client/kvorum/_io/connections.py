@@ -208,7 +208,9 @@ class Connections:
 
     @property
     def unusable(self) -> ClientClosed | None:
-        """The error to raise if the client can no longer be used, or None."""
+        """A `ClientClosed` error if the client can no longer be used, for example after `close`.
+        None if the client is usable.
+        """
         return ClientClosed(self._unusable_reason) if self._unusable_reason else None
 
 

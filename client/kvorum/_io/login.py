@@ -125,10 +125,11 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Log in at the node at `address`. If the node issues a login token, store it and return
-        None.
+        """Log in at the node at `address`. If the node issues a login token, store the token and
+        return None.
 
-        Otherwise return the value to send instead of a token: a user name claim, or "".
+        Otherwise return the value to send instead of a token: a string that only states the user
+        name (see `claim_of`), or "".
         """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
@@ -168,8 +169,8 @@ class Login:
                     raise
 
     def discard_token(self, token: str) -> bool:
-        """Discard a login token that a node rejected. Return whether the client can log in for a
-        new one.
+        """Discard the cached login `token` after a node has rejected it. Return True if the client
+        has a password with which to log in again.
 
         The login decides whether the rejection is final: nodes learn of a new password or signing
         key at different times, so one of them may reject a token that another has just issued.

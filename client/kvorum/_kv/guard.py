@@ -30,10 +30,10 @@ class Loss(asyncio.Event):
 
 
 class LossGuard:
-    """Reports the loss of a lock or lease to the `async with` block that holds it. The block raises
-    an exception of the class `error`. If `cancel` is true, the block is also cancelled.
+    """Makes an `async with` block raise an exception if the lock or lease that it holds is lost.
 
-    Blocks may nest.
+    `error` is the class of that exception. If `cancel` is true, the task that runs the block is
+    also cancelled. Blocks may nest.
     """
 
     def __init__(self, error: type[KvorumError], name: str, *, cancel: bool) -> None:
@@ -54,7 +54,7 @@ class LossGuard:
         self._has_cancelled = False
 
     def reset(self, reason: Callable[[], str | None]) -> None:
-        """Forget any earlier loss, because the lock or lease has just been acquired again.
+        """Clear the `lost` event and start monitoring a lock or lease that has just been acquired.
 
         `reason` is a function that returns why the lock or lease is lost, or None while it is held.
         """

@@ -34,8 +34,8 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A txn read that must be repeated because the node truncated its `result`. `query` reads the
-    same keys at the revision that the txn saw.
+    """A follow-up read for a txn result that the node truncated. `result` is the truncated result.
+    `query` reads the same keys again, at the revision that the txn saw.
     """
 
     query: wire.Query
@@ -158,8 +158,8 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return a revision at which the range read `read`, which ran inside a txn, can be repeated to
-    get the same result that it had in the txn.
+    """Return the revision at which to repeat a txn's range read, `read`, so that it returns the
+    same data as it did inside the txn.
 
     `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
 

@@ -76,7 +76,9 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Mark this queue entry as lost, because the cluster has deleted its key."""
+        """Record that this client is no longer in the wait queue of a lock or similar object,
+        because the cluster has deleted its key.
+        """
         self.abandon()
         if not self.ended.done():
             self.ended.set_result("its lease expired or was revoked")
@@ -143,5 +145,7 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Convert a key of a wait queue to a `Participant`."""
+    """Return a `Participant` that describes the client that stored `key` and `value` in the wait
+    queue of a lock or similar object. The key ends with that client's fencing token.
+    """
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

@@ -43,8 +43,8 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 
 
 class MaybePrepared(Locked):
-    """The prepare request of a two-phase commit was resent and then rejected as LOCKED. The first
-    attempt may still have succeeded, so this transaction may hold locks in that group.
+    """A `Locked` error for a resent prepare request of a two-phase commit. The first copy of the
+    request may have succeeded, so the transaction may hold locks despite this error.
 
     Below feature level 5 a leader rejects a prepare at admission, without consulting the session.
     """
@@ -151,9 +151,10 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the command that aborts this transaction, for use if the client stops in the
-        middle of the commit. It goes to the primary group, which records whether the transaction
-        committed.
+        """Return an abort command for this transaction, to be sent if the client gives up during
+        the commit.
+
+        The command goes to the primary group, which records whether the transaction committed.
 
         Return None if no group may hold locks or the commit has finished. The primary forwards it
         to the groups that may hold locks. If it is lost, they query the primary after `not_after`.
@@ -195,9 +196,11 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Process `response`, in which the group that decides this transaction reports whether it
-        committed. The client asks for this if its commit request got no response. Raise if the
-        transaction was aborted or its outcome stays unknown.
+        """Handle `response`, the cluster's report on whether this transaction committed. Raise an
+        error if the transaction was aborted or its outcome stays unknown.
+
+        The client requests this report from the primary group if its commit request got no
+        response.
         """
         if isinstance(response, KvorumError):
             raise self.late() from response
@@ -215,8 +218,8 @@ class Coordinator:
             raise self.late()
 
     def late(self) -> KvorumError:
-        """Return the error to raise when a two-phase commit runs out of time: `UnknownOutcome` if
-        the transaction may have committed, otherwise `DeadlineExceeded`.
+        """Return the exception for a two-phase commit that has missed its deadline. It is
+        `UnknownOutcome` if the transaction may have committed, otherwise `DeadlineExceeded`.
         """
         if self._unknown is None:
             return DeadlineExceeded("the transaction was not prepared in time; nothing was written")

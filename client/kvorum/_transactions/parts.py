@@ -57,7 +57,8 @@ def sum_of(value: bytes | None, increment: Increment) -> bytes:
 
 
 def combined(earlier: Write | None, later: Write) -> Write:
-    """Merge two consecutive writes to one key.
+    """Return one write that has the same effect as the write `earlier` followed by the write
+    `later` to the same key. If `earlier` is None, return `later`.
 
     >>> combined(Put("n", b"1"), Increment("n", 2))
     Put(key='n', value=b'3', previous=False, lease=None, ttl=None)
@@ -121,16 +122,20 @@ class Scanned:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
 
     def reach(self, key: bytes) -> None:
-        """Record that the application has iterated over this scan up to and including `key`."""
+        """Record that a transaction's range scan has advanced up to and including `key`. The commit
+        checks only the part read so far for conflicts.
+        """
         self.range = (key, self.range_end) if self.reverse else (self.start, key + b"\x00")
 
     def finish(self) -> None:
-        """Record that the caller has read the whole scanned range."""
+        """Record that a transaction's range scan has reached its end, so that the commit checks the
+        whole range for conflicts.
+        """
         self.range = (self.start, self.range_end)
 
 
 class Parts:
-    """The reads and writes of one transaction."""
+    """Records what one transaction has read, and buffers its writes until it commits."""
 
     __slots__ = ("_reads", "_revisions", "_scans", "writes")
 
@@ -219,7 +224,9 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Buffer a write until the transaction commits, merged with its earlier writes to `key`."""
+        """Buffer the operation `write` on `key` until the transaction commits. If a write to `key`
+        is already buffered, combine the two into one.
+        """
         self.writes[key] = combined(self.writes.get(key), write)
 
     # --- Committing ---
@@ -252,8 +259,8 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Merge one page of a scan with the transaction's uncommitted keys, and yield `(key, item)` in
-    scan order.
+    """Yield the `(key, item)` pairs of one page of a range scan, in scan order. Also include the
+    keys that this transaction has written but not yet committed.
 
     `page` has the items read from the cluster. `own` has the keys that the transaction has written.
     `item` is None for a key that is only in `own`.

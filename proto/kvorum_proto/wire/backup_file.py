@@ -123,8 +123,9 @@ class BackupLease(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeasesBlock:
-    """A block of a backup file that holds leases of the Raft group named by the preceding GROUP
-    block. `offset` is the position of `payload` in the file.
+    """A block of a backup file that holds encoded leases of one Raft group.
+
+    The preceding GROUP block names the group. `offset` is the position of `payload` in the file.
     """
 
     name: str
@@ -148,8 +149,9 @@ class LeasesBlock:
 
 @dataclass(frozen=True, slots=True)
 class ItemsBlock:
-    """A block of a backup file that holds key-value items of the Raft group named by the preceding
-    GROUP block. `offset` is the position of `payload` in the file.
+    """A block of a backup file that holds encoded key-value items of one Raft group.
+
+    The preceding GROUP block names the group. `offset` is the position of `payload` in the file.
     """
 
     name: str
@@ -207,7 +209,7 @@ def encode_item(
 def encode_lease(
     lease: int, ttl_ms: int, is_ending: bool, is_private: bool, owner: int | None = None
 ) -> bytes:
-    """Encode a lease for a LEASES block of a backup file.
+    """Return the binary record that represents one lease in a backup file.
 
     >>> LeasesBlock("a.kvb", 0, 1, encode_lease(5, 1000, False, True)).leases()
     [BackupLease(lease=5, ttl_ms=1000, is_ending=False, is_private=True, owner=None)]
@@ -280,8 +282,8 @@ class BackupWriter:
         self._block(BlockKind.GROUP, 0, _encoded(group))
 
     def leases(self, count: int, payload: bytes) -> None:
-        """Write `payload`, which holds `count` encoded leases, as a block of the current group.
-        Successive calls must supply the leases in ID order.
+        """Append a block of leases to the backup file. `payload` holds `count` encoded leases of
+        the Raft group that is being written. Successive calls must supply the leases in ID order.
         """
         assert self._counts, "leases belong to a group"
         assert not self._counts[-1].items, "leases come before items"
@@ -289,8 +291,9 @@ class BackupWriter:
         self._block(BlockKind.LEASES, count, payload)
 
     def items(self, count: int, payload: bytes) -> None:
-        """Write `payload`, which holds `count` encoded items, as a block of the current group.
-        Successive calls must supply the items in key order.
+        """Append a block of key-value items to the backup file. `payload` holds `count` encoded
+        items of the Raft group that is being written. Successive calls must supply the items in key
+        order.
         """
         assert self._counts, "items belong to a group"
         counts = self._counts[-1]
@@ -342,8 +345,8 @@ class BackupReader:
         return tuple(self._counts)
 
     def blocks(self) -> Iterator[BackupGroup | LeasesBlock | ItemsBlock]:
-        """Yield the backup file's blocks between its header and its last block (the trailer). Then
-        verify the trailer.
+        """Yield the data blocks of the backup file in order: for each Raft group, its description,
+        its leases and its key-value items. Finally, verify the trailer at the end of the file.
         """
         while True:
             start = self._offset

@@ -164,7 +164,9 @@ class Stream(asyncio.Protocol):
         return self._pop_frame()
 
     def _pop_frame(self) -> bytes:
-        """Pop the oldest frame, and resume reading once the queue is half empty."""
+        """Remove and return the oldest received frame. If reading from the socket was paused,
+        resume it once the unread data has dropped to half of its limit.
+        """
         frame = self._frames.popleft()
         self._unread_bytes -= len(frame)
         if self._is_paused and self._unread_bytes <= UNREAD_BYTES_MAX // 2:
@@ -200,16 +202,17 @@ class Stream(asyncio.Protocol):
             await self._writer
 
     def post(self, frame: bytes) -> None:
-        """Send a frame without waiting for buffer space; the caller must apply backpressure by
-        checking ``is_full``. Raise StreamBroken if the stream is closed.
+        """Send the message `frame` without waiting, even if the send buffer is full. The caller
+        should check ``is_full`` to avoid unbounded buffering. Raise StreamBroken if the stream is
+        closed.
         """
         if self.lost.done() or self._is_over:
             raise StreamBroken(*(self._broken or ("the stream is closed", "")))
         self._transport.write(HEAD.pack(len(frame)) + frame)
 
     def end(self, status: str = "", reason: str = "") -> None:
-        """Tell the peer that this side of the stream has ended, with `status` and `reason` after an
-        error. Idempotent.
+        """Notify the peer that this side will send no more frames. After an error, `status` is the
+        error code and `reason` is the error message. Idempotent.
         """
         if self._is_over or self.lost.done():
             return
@@ -218,8 +221,8 @@ class Stream(asyncio.Protocol):
         self._transport.write(HEAD.pack(END | len(text)) + text)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """End this side of the stream, wait briefly for the peer to receive everything, and close
-        the stream.
+        """Close this stream gracefully: notify the peer that no more frames follow, wait briefly
+        for it to disconnect, and then close the connection.
         """
         self.end(status, reason)
         self._is_discarding = True
@@ -312,7 +315,10 @@ class Stream(asyncio.Protocol):
             self._discard_bytes = head & ~END
 
     def _hang_up(self) -> None:
-        """Close the connection after the peer has disconnected."""
+        """Close the socket and discard unparsed input. Called when more data follows the
+        end-of-stream marker of the peer; a peer that cannot half-close its socket (TLS) signals its
+        disconnect this way.
+        """
         self._received.clear()
         if not self._transport.is_closing():
             self._transport.close()
@@ -351,7 +357,9 @@ class Stream(asyncio.Protocol):
         self._transport.abort()
 
     def pause_writing(self) -> None:
-        """Apply backpressure to writers."""
+        """Mark the send buffer as full, so that `write` waits. asyncio calls this method when the
+        buffer exceeds its high-water mark.
+        """
         self.is_full = True
 
     def resume_writing(self) -> None:
@@ -378,7 +386,8 @@ def address_of(transport: asyncio.BaseTransport) -> str:
 
 
 def written(name: tuple[Any, ...]) -> str:
-    """Format a socket address as ``host:port``.
+    """Return the socket address tuple `name` as a ``host:port`` string. An IPv6 host is put in
+    brackets.
 
     >>> written(("10.0.0.7", 7400)), written(("::1", 7400, 0, 0))
     ('10.0.0.7:7400', '[::1]:7400')
