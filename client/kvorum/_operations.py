@@ -375,7 +375,8 @@ def write_increment(target: wire.Increment, operation: Increment) -> None:
 
 
 def as_ttl_ms(ttl: float) -> int:
-    """Convert `ttl` to milliseconds. The cluster enforces the minimum and maximum.
+    """Convert `ttl`, a time to live in seconds, to milliseconds. Raise `InvalidRequest` if the
+    result is below 1 or does not fit in 64 bits. The cluster enforces its own minimum and maximum.
 
     >>> as_ttl_ms(1.5)
     1500
@@ -406,8 +407,8 @@ def as_timeout(seconds: float) -> float:
 
 
 def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | None) -> None:
-    """Set `lease` or `ttl` in the protobuf put request `target`. If both are None, the key does not
-    expire.
+    """Set how the key of the protobuf put request `target` expires: with `lease`, after `ttl`
+    seconds, or never if both are None. Raise `InvalidRequest` if both are given.
     """
     if lease is not None and ttl is not None:
         raise InvalidRequest("give either lease or ttl, not both")

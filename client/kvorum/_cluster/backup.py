@@ -56,7 +56,7 @@ class BackupFile(Protocol):
     """The destination of a backup: any object with a binary `write` method."""
 
     def write(self, data: bytes, /) -> object:
-        """Write all of `data`."""
+        """Append all bytes of `data` to the backup file. Partial writes are not allowed."""
         ...
 
 
@@ -187,8 +187,8 @@ class _Backup:
         )
 
     async def _find(self, groups: Sequence[int]) -> dict[int, str]:
-        """Return the address of the node to back up each of the Raft `groups` from. Wait for leader
-        elections if necessary.
+        """Choose the node from which to copy each of the Raft `groups` for the backup. Return the
+        nodes' addresses by group. If a group has no leader yet, wait for its election.
 
         Raises `Unavailable`, or `InvalidRequest` for an unknown source.
         """
@@ -203,8 +203,10 @@ class _Backup:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def _endpoints(self, groups: Sequence[int]) -> dict[int, str]:
-        """Return the address of the node to back up each of `groups` from: the node that the user
-        chose if it has a replica, or else the group's leader. Groups with neither are omitted.
+        """Return the address of the backup's source node for each of the Raft `groups`.
+
+        The source is the node that the user chose, if it has a replica of the group. Otherwise it
+        is the group's leader. Groups with neither are omitted.
         """
         dispatcher = self._caller.dispatcher
         status = await cluster_status(
@@ -341,8 +343,8 @@ class _Backup:
         self._writer.begin(header)
 
     def _write_chunk(self, chunk: BackupChunk, endpoint: str) -> None:
-        """Verify the checksum of `chunk`, a batch of keys or leases, and write it to the backup
-        file. The node has already encoded it in the file format.
+        """Append `chunk`, a batch of encoded keys or leases, to the backup file. Raise
+        `Unavailable` if its checksum is wrong. `endpoint` is the address of the node that sent it.
         """
         if checksum_of(chunk.leases or chunk.items) != chunk.checksum:
             raise Unavailable(

@@ -398,7 +398,8 @@ def _grants(
 
 
 def _check_granted(change: ChangeRole, known: Accounts) -> None:
-    """Raise `InvalidRequest` if `change` revokes something that the role does not have.
+    """Raise `InvalidRequest` if `change` removes a permission or a user that its role does not
+    have. `known` holds the cluster's current users and roles.
 
     Otherwise a typo would look like a successful revocation.
     """

@@ -322,7 +322,9 @@ def first_error(errors: Sequence[BaseException]) -> BaseException:
 
 
 def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
-    """Return the error for a request of which one command succeeded and another one failed."""
+    """Return an `UnknownOutcome` error for a request that was split into several commands, of which
+    only some succeeded. `request` describes the request, and `error` is why the others failed.
+    """
     return UnknownOutcome(f"{problem}; the rest failed: {error}")
 
 

@@ -112,9 +112,8 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Mark this `Lease` as ended, so that puts can no longer use it. Return its renewal state
-        for each partition in which it was granted. The caller must revoke the lease in those
-        partitions.
+        """Mark this `Lease` as ended, so that it can no longer be attached to keys. Return one
+        `KeptAliveLease` for each partition in which it was granted; the caller must revoke them.
         """
         self._is_open = False
         while self._unconfirmed:
@@ -174,8 +173,8 @@ class Lease:
         )
 
     def _loss(self) -> str | None:
-        """Check by the local clock whether this lease has gone unrenewed for its whole TTL in any
-        partition. If so, return a message that explains the expiry; otherwise return None.
+        """Return an error message if this lease has expired in any partition, otherwise None. Here,
+        expired means that a whole TTL has passed on the local clock without a renewal.
         """
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
         return next(filter(None, overdue), None)

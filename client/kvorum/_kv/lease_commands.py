@@ -272,9 +272,10 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether the lease with the id `lease` should exist in every partition. That is
-        true for leases from `grant_lease`, but not for those of `Lease` objects or of a put with a
-        TTL.
+        """Return whether the lease with the id `lease` is supposed to exist in every partition.
+
+        Only leases created by `grant_lease` are. The lease of a `Lease` object or of a put with a
+        TTL is not.
 
         `groups` are the partitions in which the lease is known to exist.
         """

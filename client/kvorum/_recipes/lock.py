@@ -195,7 +195,9 @@ class Lock:
         return self._reentrant
 
     def _enter(self, hold: Hold) -> None:
-        """Record that the caller has acquired or re-entered the lock."""
+        """Record that the current task or thread has acquired this lock, or has re-entered it.
+        Increment the nesting count in `hold`, and start monitoring a new acquisition for loss.
+        """
         hold.depth += 1
         if hold not in self._entered:
             self._guarded, contender = hold, hold.contender
@@ -276,8 +278,8 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the record of the calling task's acquisition of this lock. If that task has none,
-        return the record of the most recent acquisition.
+        """Return the `Hold` (owner, lease and nesting count) through which the current task or
+        thread holds this lock. If only others hold it, return the most recent `Hold`.
         """
         self._taken()
         owner = current_owner()

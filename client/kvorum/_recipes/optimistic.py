@@ -138,8 +138,9 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Compare-and-set: store `value` and return the new item. Raise `Conflict` if the key has
-        changed since it was cached in `turn.item`. The key keeps its lease.
+        """Store `value` under the key with compare-and-set, and return the new `Item`. Raise
+        `Conflict` if the key no longer matches `turn.item`, its last known state. The key keeps its
+        lease.
         """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease

@@ -89,8 +89,10 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Find the job that a waiting consumer may claim; `consumer` is that consumer's key. Return the
-    job's id, and the keys of the consumers that have waited longer.
+    """Assign the unclaimed jobs of a queue to its waiting consumers in FIFO order, and return the
+    result for the consumer whose key is `consumer`.
+
+    The result is the id of its job, and the keys of the consumers that have waited longer.
 
     `lines` has the queue's keys for waiting consumers, jobs and claims on jobs.
 
@@ -359,8 +361,9 @@ class Queue:
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Watch the job queue until a job is free for the consumer `contender`. Then claim that job
-        and return it. Return None if the consumer's key is deleted first.
+        """Wait until this queue has an unclaimed job for this client, then claim the job and return
+        it. `contender` is the client's registration as a waiting consumer. Return None if that
+        registration is deleted first.
 
         `begin` is called when no job is available yet.
         """
@@ -391,8 +394,8 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Atomically claim the job with the id `job`, and return it. `contender` is the waiting
-        consumer that gets the job.
+        """Atomically assign the job with the id `job` to this client, so that no other consumer
+        gets it, and return the job. `contender` is the client's registration as a waiting consumer.
 
         Return None if the job is finished or already claimed, or if the consumer's key was deleted.
 
@@ -421,7 +424,9 @@ class Queue:
         return Taken(contender, answer.revision, job, payload.value, deliveries)
 
     async def _finish(self, taken: Taken) -> bool:
-        """Delete a finished job, and return whether this consumer still held it."""
+        """Delete the completed job `taken` from the queue, and return True. If this consumer's
+        claim on the job was lost, delete nothing and return False.
+        """
         keys, job, kept_lease = self._keys, taken.job, taken.contender.kept_lease
         batch = CommandBatch()
         txn = batch.submissions.add().txn

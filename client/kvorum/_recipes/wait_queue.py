@@ -42,8 +42,8 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join the wait queue and wait for the lock or a semaphore permit. Return this client's
-        queue entry once the client holds it.
+        """Acquire a lock or a semaphore permit: join its wait queue, and wait for this client's
+        turn. Return the `Contender` that represents this client in the queue.
 
         If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
         that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
@@ -78,8 +78,8 @@ class WaitQueue:
         return min(present, key=attrgetter("token"), default=None)
 
     def _ahead(self, pages: Sequence[RangeResult | ScanResult]) -> list[bytes]:
-        """Return the keys of the wait queue entries directly ahead of this client. `pages` are the
-        results of the range reads that fetched those entries.
+        """Return the keys of the clients that are directly ahead of this client in the wait queue
+        of a lock or semaphore. The keys are extracted from `pages`, a list of range read results.
 
         Raise `LimitExceeded` if the nodes' page size is too small to return enough of them.
         """
@@ -93,9 +93,11 @@ class WaitQueue:
         return ahead
 
     async def _advance(self, contender: Contender, ahead: list[bytes]) -> None:
-        """Wait until this client holds the lock or semaphore permit, or loses its lease.
-        `contender` is the client's entry in the wait queue. `ahead` has the keys of the entries in
-        front of it.
+        """Wait in the queue of a lock or semaphore until it is this client's turn, or until its
+        lease is lost.
+
+        `contender` is the client's entry in the queue. `ahead` has the keys of the entries in front
+        of it.
         """
         revision = contender.token
         while len(ahead) >= self._capacity:
@@ -106,10 +108,12 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough clients have left the wait queue to free a permit for the entry
-        `contender`. Return early if `contender` loses its lease.
+        """Wait until enough of the clients ahead of this one have left the wait queue of a lock or
+        semaphore. Return early if this client loses its lease.
 
-        `ahead` has the keys of the entries in front of it. Only deletions after `revision` count.
+        Enough have left when fewer remain than there are permits. `contender` is this client's
+        entry in the queue, and `ahead` has the keys of the entries in front of it. Only deletions
+        after `revision` count.
         """
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
@@ -142,7 +146,9 @@ class WaitQueue:
 
 
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
-    """Return a request for the last `limit` keys in `[start, end)`, in descending order and without
-    values. In a wait queue, these are the entries that joined most recently.
+    """Return a range request for the `limit` highest keys in `[start, end)`, in descending order
+    and without values.
+
+    In a wait queue, these are the entries that joined most recently.
     """
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

@@ -19,8 +19,10 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: float | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Limit how long an `async with` block waits for other clients. The context manager yields a
-    function that starts the timer. Raise `error` if the block still runs `timeout` seconds later.
+    """Apply a timeout to an `async with` block that waits for a lock or similar object.
+
+    The timer starts only when the block calls the function that this context manager yields. Raise
+    `error` if the block still runs `timeout` seconds later.
 
     A `timeout` of None means no limit.
     """

@@ -135,7 +135,9 @@ class Transaction:
 
     @property
     def _timeout(self) -> float:
-        """The timeout in seconds for the transaction's next request."""
+        """The timeout in seconds for this transaction's next request. If the transaction is retried
+        automatically, this is the time left until the deadline for all attempts.
+        """
         if self._retries is None:
             return self._timeout_max
         return max(0.0, self._retries.budget.deadline - asyncio.get_running_loop().time())
@@ -383,8 +385,9 @@ class Transaction:
                     raise
 
     async def _validate(self, parts: dict[int, TransactionPart], deadline: float) -> None:
-        """Check that all values that this transaction has read were current at the same moment.
-        Raise `Conflict` or `Locked` if they were not.
+        """Verify that this transaction's reads form a consistent snapshot across Raft groups. Raise
+        `Conflict` if a key that it read has changed, or `Locked` if another transaction has locked
+        one.
         """
         calls, seconds = [], max(0.0, deadline - asyncio.get_running_loop().time())
         for group, part in parts.items():
