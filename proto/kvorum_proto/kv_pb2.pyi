@@ -169,7 +169,7 @@ class WatchFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[ClientHello, _Mapping]] = ..., created: _Optional[_Iterable[_Union[WatchCreate, _Mapping]]] = ..., cancelled: _Optional[_Iterable[int]] = ..., progress: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WatchCreate(_message.Message):
-    __slots__ = ("watch", "group", "key", "range_end", "from_revision", "previous", "without_puts", "without_deletes", "origin")
+    __slots__ = ("watch", "group", "key", "range_end", "from_revision", "previous", "without_puts", "without_deletes", "origin", "includes_compacted")
     WATCH_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -179,6 +179,7 @@ class WatchCreate(_message.Message):
     WITHOUT_PUTS_FIELD_NUMBER: _ClassVar[int]
     WITHOUT_DELETES_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    INCLUDES_COMPACTED_FIELD_NUMBER: _ClassVar[int]
     watch: int
     group: int
     key: bytes
@@ -188,7 +189,8 @@ class WatchCreate(_message.Message):
     without_puts: bool
     without_deletes: bool
     origin: str
-    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: bool = ..., without_puts: bool = ..., without_deletes: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    includes_compacted: bool
+    def __init__(self, watch: _Optional[int] = ..., group: _Optional[int] = ..., key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., from_revision: _Optional[int] = ..., previous: bool = ..., without_puts: bool = ..., without_deletes: bool = ..., origin: _Optional[str] = ..., includes_compacted: bool = ...) -> None: ...
 
 class WatchedFrame(_message.Message):
     __slots__ = ("hello", "events", "progress", "ended")

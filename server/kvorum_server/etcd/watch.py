@@ -44,6 +44,8 @@ REQUESTS_MAX: Final = 32
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
 """Paused watches resume in groups whose next responses total RESUMED_BYTES, at this interval."""
+RETRY_DELAY_SECONDS: Final = 1.0
+"""The delay of a compaction error that an immediate retry would get again."""
 
 Request: TypeAlias = etcd.WatchRequest | KvorumError
 """A request, or the reason to reject a request that creates a watch."""
@@ -243,6 +245,7 @@ class WatchStream:
             previous=request.prev_kv,
             without_puts=etcd.WatchCreateRequest.NOPUT in request.filters,
             without_deletes=etcd.WatchCreateRequest.NODELETE in request.filters,
+            includes_compacted=True,
             origin=context.requester.origin,
         )
         return Subscription(
@@ -303,6 +306,17 @@ class WatchStream:
         """Cancel `watcher` because of `error`, or end the stream if the client can resume it."""
         if _ends_stream(error):
             self._end(error)
+        elif (
+            isinstance(error, Compacted) and error.oldest_revision > self._context.keyspace.revision
+        ):
+            # Release 0.2.0 has deleted the events of the current revision. Some clients read again
+            # and watch from that same revision, which would be a busy loop until the next write.
+            asyncio.get_running_loop().call_later(RETRY_DELAY_SECONDS, self._cancel, watcher, error)
+        else:
+            self._cancel(watcher, error)
+
+    def _cancel(self, watcher: Watcher, error: KvorumError) -> None:
+        if watcher not in self._slots:
             return
         if isinstance(error, Compacted):
             self._send_canceled(watcher.id, compact_revision=error.oldest_revision)

@@ -11,7 +11,7 @@ from kvorum_server.kv.history import History
 from kvorum_server.kv.mvcc import Versions
 from kvorum_server.kv.rows import EVENT_KEY, REVISION, events, mod_revision
 from kvorum_server.storage.engine import Engine
-from kvorum_server.storage.rows import Table, escape, table_end, table_prefix
+from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
 
 Position = tuple[int, int]
 """A revision and the index of an event within it."""
@@ -60,6 +60,16 @@ class Changes:
         """The position of the next watch event, as (revision, index within that revision)."""
         return self._versions.revision + 1, 0
 
+    def oldest_stored_revision(self) -> int:
+        """Return the first revision whose events are all still stored.
+
+        This is the compacted revision, which precedes ``oldest_revision``. But releases up to 0.2.0
+        delete its events too, and this replica's rows may have been written by one of them.
+        """
+        cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
+        last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0
+        return max(self.oldest_revision - 1, last_deleted + 1)
+
     def listen(self) -> None:
         """Start a new in-memory buffer of watch events, discarding the previous one.
 
@@ -77,9 +87,9 @@ class Changes:
 
     def since(self, position: Position) -> Iterator[Change]:
         """Yield all watch events from `position` on, in order. `position` is (revision, index
-        within that revision), and must not be compacted.
+        within that revision), and must not precede :meth:`oldest_stored_revision`.
         """
-        assert position[0] >= self.oldest_revision, "the position is compacted"
+        assert position[0] >= self.oldest_revision - 1, "the position is compacted"
         last_revision = number = 0
         for superseded, key, version in self._read(position):
             revision = mod_revision(version)
@@ -104,7 +114,7 @@ class Changes:
     def before(self, change: Change) -> bytes | None:
         """Return the version that the key of `change` had before that revision, if any."""
         position, key, _, superseded = change
-        if not superseded:
+        if not superseded or position[0] < self.oldest_revision:  # compaction removes that version
             return None
         recent = self._versions.replaced.get((escape(key), position[0]))
         # Release 0.2.0 admitted txns that put a key and then deleted it in the same revision.

@@ -2,7 +2,8 @@
 
 Compaction is a cheap log command. It only raises the compacted revision C, and reads below C are
 rejected from then on. Each replica later deletes the unreachable rows in small batches.
-This cleanup is not logged, so apply must never depend on its progress.
+This cleanup is not logged, so apply must never depend on its progress. It keeps the events of C,
+because etcd's clients may watch from the compacted revision, but not the versions they replaced.
 """
 
 from collections import deque
@@ -40,10 +41,10 @@ SLACK = 10
 class Cleaner:
     """Deletes one replica's compacted history in batches, and resumes after a restart.
 
-    It deletes event rows from the oldest up to the last entry that is entirely at or below the
-    compacted revision. Each event is visited once, so the cost is proportional to the number of
-    writes. A cursor row is written together with the deletions. Without it, every batch would have
-    to skip the engine's tombstones for the rows deleted earlier.
+    It visits event rows from the oldest up to the last entry that is entirely at or below the
+    compacted revision, and deletes those that are entirely below it. The cost is proportional to
+    the number of writes. A cursor row is written together with the deletions. Without it, every
+    batch would have to skip the engine's tombstones for the rows deleted earlier.
     """
 
     __slots__ = (
@@ -52,6 +53,7 @@ class Cleaner:
         "_cursor_key",
         "_event_prefix",
         "_history_prefix",
+        "_last_kept",
         "_overlay",
     )
 
@@ -62,6 +64,8 @@ class Cleaner:
         self._cursor_key = table_prefix(space, Table.META) + CLEARED
         self._cursor = overlay.get(self._cursor_key) or b""
         self._cleared_revision = 0
+        self._last_kept = b""
+        """The key of the last event row that was visited but kept."""
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
         """Delete one batch of compacted history: about `events_max` watch events up to
@@ -74,12 +78,19 @@ class Cleaner:
             "the compacted revision must not decrease"
         )
         start = self._event_prefix + self._cursor
+        first_kept = self._event_prefix + EVENT_KEY.pack(compacted_revision, 0)
         end = self._event_prefix + EVENT_KEY.pack(compacted_revision + 1, 0)
+        if self._last_kept >= first_kept:
+            start = self._last_kept + b"\x00"
         cleared = 0
         last_key = None
-        for last_key, row in self._overlay.scan(start, end):
+        for key, row in self._overlay.scan(start, end):
             cleared += self._clear(row, compacted_revision)
-            self._overlay.delete(last_key)
+            if key < first_kept:
+                self._overlay.delete(key)
+                last_key = key
+            else:
+                self._last_kept = key
             if cleared >= events_max:
                 break
         else:

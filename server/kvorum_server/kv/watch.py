@@ -51,6 +51,14 @@ class GroupWatch:
     progress notification.
     """
     watch_group: "WatchGroup | None" = None
+    includes_compacted: bool = False
+    """Whether the watch accepts events of the compacted revision, which lack previous versions."""
+
+    def oldest_revision(self, changes: Changes) -> int:
+        """Return the oldest revision in `changes` from which this watch can be served."""
+        if self.includes_compacted:
+            return changes.oldest_stored_revision()
+        return changes.oldest_revision
 
 
 @dataclass(slots=True, eq=False)
@@ -243,11 +251,12 @@ class GroupWatches:
     def too_old(self, changes: Changes) -> list[GroupWatch]:
         """Stop and return the watches whose next events have been compacted. They cannot resume."""
         ended: list[GroupWatch] = []
-        while self._positions and self._positions[0][0] < changes.oldest_revision:
-            watches = self._watch_groups[self._positions[0]].watches()
-            for watch in watches:
-                self.park(watch)
-            ended += watches
+        count = bisect_left(self._positions, (changes.oldest_revision, 0))
+        for position in self._positions[:count]:
+            for watch in self._watch_groups[position].watches():
+                if position[0] < watch.oldest_revision(changes):
+                    self.park(watch)
+                    ended.append(watch)
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:

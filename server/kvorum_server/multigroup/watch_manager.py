@@ -203,6 +203,7 @@ class WatchManager:
             ),
             position=position,
             began_at=now,
+            includes_compacted=created.includes_compacted,
         )
         watches.begin(watch)
         watcher.watches[created.watch] = created.group, watch
@@ -337,11 +338,12 @@ class WatchManager:
     ) -> None:
         oldest = changes.oldest_revision
         for watch in watches.too_old(changes):
+            available = watch.oldest_revision(changes)
             error = _error(
                 COMPACTED,
-                f"revision {watch.position[0]} was compacted; the oldest available is {oldest}",
+                f"revision {watch.position[0]} was compacted; the oldest available is {available}",
             )
-            error.oldest_revision = oldest
+            error.oldest_revision = available
             self._end_watch(watch, error, outbox)
         budget = outbox.budget
         budget.watch_effort = watches.advance(changes, budget.watch_effort)

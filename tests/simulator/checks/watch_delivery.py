@@ -19,11 +19,12 @@ def check_watch_delivery(
     for watch_log in watch_logs:
         gaps = list(watch_log.gaps)
         since, received = watch_log.begin, 0
+        oldest_max = compacted_revision + (not watch_log.wanted.includes_compacted)
         for event in happened:
             while gaps and gaps[0][0] == received:
                 _, oldest = gaps.pop(0)
                 require(
-                    oldest <= compacted_revision + 1,
+                    oldest <= oldest_max,
                     f"{watch_log.wanted}: compaction was reported up to revision {oldest}, but the "
                     f"compacted revision is {compacted_revision}",
                 )
@@ -35,7 +36,12 @@ def check_watch_delivery(
                 require(not missed, f"{watch_log.wanted} never received {event}")
                 break
             expected = event
-            if not watch_log.wanted.previous:
+            is_previous_compacted = (
+                watch_log.wanted.includes_compacted
+                and event.item.mod_revision <= compacted_revision
+                and not watch_log.events[received].HasField("previous")
+            )
+            if not watch_log.wanted.previous or is_previous_compacted:
                 expected = WatchEvent(item=event.item)
             require(
                 watch_log.events[received] == expected,

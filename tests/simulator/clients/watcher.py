@@ -62,7 +62,11 @@ class WatchLog:
         """Record a new event, or verify a redelivered one."""
         if self.to_skip:
             known = self.events[len(self.events) - self.to_skip]
-            require(event == known, f"{self.wanted}: the event {known} was redelivered as {event}")
+            is_same = event == known
+            if self.wanted.includes_compacted and event.item == known.item:
+                # One of the replicas may have compacted the previous item.
+                is_same |= event.HasField("previous") != known.HasField("previous")
+            require(is_same, f"{self.wanted}: the event {known} was redelivered as {event}")
             self.to_skip -= 1
             return
         revision = event.item.mod_revision
@@ -162,6 +166,7 @@ class Watcher:
             previous=choice((True, False)),
             without_puts=choice((False, False, False, True)),
             without_deletes=choice((False, False, False, True)),
+            includes_compacted=len(self.watch_logs) % 2 == 1,
         )
         watch_log = WatchLog(wanted, since, since=since)
         self.watch_logs.append(watch_log)

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
@@ -9,6 +10,7 @@ from kvorum_server.etcd import errors
 from kvorum_server.etcd.watch import DUPLICATE_ID, EMPTY_RANGE
 from kvorum_server.etcd.watch_progress import NO_WATCH
 from tests.kit.cluster import eventually
+from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of
 from tests.kit.local_etcd_api import failure, serving
 
@@ -169,6 +171,79 @@ async def test_only_watches_with_progress_notify_get_notifications(tmp_path):
                 assert response.watch_id == 1
             assert (response.watch_id, response.header.revision) == (1, revision)
             assert not response.events
+
+
+async def test_watch_from_the_compacted_revision_gets_its_events(tmp_path):
+    async with serving(tmp_path) as served:
+        revision, client = await delete_large_values(served), WatchClient(served.etcd)
+        await served.kv.compact(revision)
+        await client.create(**ALL_KEYS, start_revision=revision - 1)
+        canceled = await client.read()
+        assert (canceled.canceled, canceled.compact_revision) == (True, revision)
+        assert not canceled.events
+        await client.create(**ALL_KEYS, start_revision=revision, prev_kv=True)
+        assert list((await client.read()).events) == [
+            pb.Event(type=pb.Event.DELETE, kv={"key": key, "mod_revision": revision})
+            for key in KEYS
+        ]
+
+
+async def test_watch_from_the_revision_of_an_idle_store_survives_compaction_by_age(tmp_path):
+    async with serving(tmp_path, history_age_ms=50) as served:
+        revision, client = (await served.kv.put("a", "")).revision, WatchClient(served.etcd)
+
+        async def is_compacted():
+            machine = served.node.core.manager.replicas[1].machine
+            return machine.status().compacted_revision == revision
+
+        await eventually(is_compacted, "the current revision is compacted")
+        await client.create(key=b"a", start_revision=revision)
+        assert changes_of(await client.read()) == [(revision, b"a")]
+
+
+async def test_slow_reader_gets_every_event_and_uses_bounded_memory(tmp_path):
+    async with serving(tmp_path) as served:
+        options = [*UNLIMITED, ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
+        async with grpc.aio.insecure_channel(served.node.config.listen, options) as channel:
+            client, count = WatchClient(EtcdStub(channel)), 8
+            for _ in range(count):
+                await client.create(**ALL_KEYS, prev_kv=True)
+            revision = await delete_large_values(served)
+
+            async def are_all_paused():
+                return served.node.core.manager.watches == 0
+
+            await eventually(are_all_paused, "the watches are paused")
+            total_bytes = count * 2 * len(KEYS) * len(LARGE_VALUE)
+            assert served.node.core.clients.replies.unsent_bytes < total_bytes / 10
+            responses, reported = await client.until_progress()
+    expected = [*enumerate(KEYS, 2), *((revision, key) for key in KEYS)]
+    for watch_id in range(count):
+        own = [changes_of(one) for one in responses if one.watch_id == watch_id]
+        assert [change for changes in own for change in changes] == expected
+        assert len(own[-1]) >= len(KEYS), "the last revision is in one response"
+    assert reported == revision
+
+
+async def test_large_revision_reaches_watches_that_cannot_buffer_it_together(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=8 << 20) as served:
+        revision = await delete_large_values(served)
+        clients = [WatchClient(served.etcd) for _ in range(4)]
+        wanted = {**ALL_KEYS, "start_revision": revision, "prev_kv": True}
+        await asyncio.gather(*(client.create(**wanted) for client in clients))
+        for response in await asyncio.gather(*(client.read() for client in clients)):
+            assert changes_of(response) == [(revision, key) for key in KEYS]
+
+
+async def test_revision_above_the_response_limit_cancels_only_its_watch(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=4 << 20) as served:
+        revision, client = await delete_large_values(served), WatchClient(served.etcd)
+        await client.create(**ALL_KEYS, start_revision=revision, prev_kv=True)
+        response = await client.read()
+        assert (response.canceled, len(response.events)) == (True, 0)
+        assert "replies_bytes_max" in response.cancel_reason
+        await client.create(**ALL_KEYS, start_revision=revision)
+        assert len((await client.read()).events) == len(KEYS)
 
 
 async def test_tag_is_hidden_and_limits_the_watched_keys(tmp_path):

@@ -3,6 +3,7 @@
 from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.compaction import SAMPLES, Cleaner, Retention
+from kvorum_server.kv.rows import CHUNK_BYTES
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import Table
@@ -46,7 +47,7 @@ def test_a_key_overwritten_a_thousand_times_leaves_one_version() -> None:
         assert count(harness, Table.HISTORY) == 100 * (n + 1) - 1
     compact(harness, harness.machine.status().revision)
     assert clear_all(harness) > 5, "the work is done in slices"
-    assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 0)
+    assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 1)
     assert harness.get(b"a") == b"99"
 
 
@@ -63,13 +64,13 @@ def test_a_deleted_key_leaves_nothing() -> None:
 
 def test_readable_version_survives_removal_of_its_event_row() -> None:
     harness = Harness()
-    for value in (b"1", b"2", b"3"):
-        harness.put(b"a", value)
-    compact(harness, 3)
-    clear_all(harness)
-    assert count(harness, Table.EVENT) == 1, "the event of revision 4 stays"
-    assert [harness.get(b"a", revision) for revision in (3, 4)] == [b"2", b"3"]
+    for key, value in ((b"a", b"1"), (b"a", b"2"), (b"b", b""), (b"a", b"3")):
+        harness.put(key, value)
     compact(harness, 4)
+    clear_all(harness)
+    assert count(harness, Table.EVENT) == 2, "the events of revisions 4 and 5 stay"
+    assert [harness.get(b"a", revision) for revision in (4, 5)] == [b"2", b"3"]
+    compact(harness, 5)
     clear_all(harness)
     assert count(harness, Table.HISTORY) == 0
 
@@ -93,8 +94,30 @@ def test_garbage_collection_resumes_after_restart() -> None:
     assert count(harness, Table.EVENT) == 5
     harness.restart()
     clear_all(harness)
-    assert count(harness, Table.EVENT) == 0
+    assert count(harness, Table.EVENT) == 1
     assert harness.get(b"a", 7) == b"5"
+
+
+def test_kept_events_of_compacted_revision_do_not_keep_deleted_values() -> None:
+    harness, keys = Harness(Config(compaction_slice_rows=1)), [b"a", b"b", b"c"]
+    for key in keys:
+        harness.put(key, bytes(100_000))
+    harness.apply(*(Submission(delete=Delete(key=key)) for key in keys))
+    compact(harness, harness.machine.status().revision)
+    clear_all(harness)
+    assert count(harness, Table.EVENT) == 1
+    assert sum(len(row) for _, row in harness.rows()) < 1000
+
+
+def test_kept_event_rows_are_visited_in_slices_and_deleted_by_the_next_compaction() -> None:
+    harness = Harness(Config(compaction_slice_rows=1))
+    harness.apply(*(Submission(put=Put(key=b"a", value=bytes(CHUNK_BYTES))) for _ in range(3)))
+    compact(harness, 4)
+    assert (clear_all(harness), count(harness, Table.EVENT)) == (4, 3)
+    harness.put(b"b", b"")
+    compact(harness, 5)
+    clear_all(harness)
+    assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 1)
 
 
 def test_cleaner_without_garbage_reports_no_work() -> None:

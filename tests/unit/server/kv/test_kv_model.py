@@ -34,7 +34,8 @@ from kvorum_proto.command_pb2 import (
     Txn,
 )
 from kvorum_server.config import Config
-from kvorum_server.storage.rows import Table
+from kvorum_server.kv.rows import EVENT_KEY
+from kvorum_server.storage.rows import PREFIX_BYTES, Table
 from tests.kit.kv_model import Model
 from tests.kit.kv_model_state import keys_of
 from tests.unit.server.kv.kv_harness import Harness
@@ -266,4 +267,9 @@ def test_full_garbage_collection_leaves_only_current_rows(story: list[list[Submi
     tables = Counter(key[4] for key, _ in machine.rows())
     assert tables[Table.CURRENT] == keys
     assert tables[Table.HISTORY] == 0, "only current versions are kept"
-    assert tables[Table.EVENT] == 0
+    kept = {
+        EVENT_KEY.unpack_from(key, PREFIX_BYTES)[0]
+        for key, _ in machine.rows()
+        if key[4] == Table.EVENT
+    }
+    assert kept <= {newest.compact.revision}, "only the events of the last entry are kept"

@@ -103,6 +103,19 @@ def test_watch_from_compacted_revision_reports_oldest_revision() -> None:
     assert [revision for _, revision, _, _ in machine.received(2)] == [4]
 
 
+def test_watch_that_includes_compacted_revision_gets_its_events_without_previous() -> None:
+    machine = alone()
+    for submission in (put(b"a"), put(b"b"), delete(b"a"), put(b"b"), compact(4)):
+        write(machine, submission)
+    machine.turn()
+    assert not machine.replica.machine.collect_garbage()
+    for number, since in ((1, 3), (2, 4)):
+        machine.watch(number, b"a", b"z", since=since, previous=True, includes_compacted=True)
+    assert (machine.ended[1, 1].code, machine.ended[1, 1].oldest_revision) == (wire.COMPACTED, 4)
+    assert [event[:3] for event in machine.received(2)] == [(b"a", 4, 0), (b"b", 5, 2)]
+    assert [one.HasField("previous") for one in machine.events_by_watch[1, 2]] == [False, True]
+
+
 def test_paused_watch_resumes_unless_compacted() -> None:
     machine = alone()
     machine.watch(1, b"a", connection=1)
