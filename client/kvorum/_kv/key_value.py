@@ -378,7 +378,9 @@ class KeyValue:
         except LimitExceeded as error:
             if not any(option in str(error) for option in TXN_ONLY_LIMITS):
                 raise
-            raise LimitExceeded(f"{error}; kv.transaction() has a higher limit") from None
+            raise LimitExceeded(
+                f"{error}; for a txn of this size, use kv.transaction(), which has a higher limit"
+            ) from None
         await complete_reads(self._caller, route, submission.txn, response, deadline=deadline)
         return txn_result(response, txn)
 
@@ -783,6 +785,7 @@ async def exchange(
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"
     raise Conflict(
-        f"{key!r} {state}, which does not match the expected state; read the key again and retry",
+        f"{key!r} {state}, which does not match the expected state, so the key was not changed; "
+        "read it again and retry",
         current,
     )
