@@ -18,7 +18,10 @@ from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
 from kvorum_server.etcd.direct_calls import Binding, RangeCall, WriteCall
 from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
+    INVALID_TOKEN,
     STOPPED,
+    STREAM_NEEDS_LOGIN,
+    USER_EMPTY,
     EtcdError,
     Failure,
     failure_of,
@@ -135,12 +138,17 @@ class EtcdApi:
                 on_behalf_of(requester.origin),
             ):
                 context = Context(exchange, requester, client, keyspace)
-                if method.is_endless:
-                    return await self._serve_endless(name, method, context)
-                await method.serve(context)
+                if not method.is_endless:
+                    await method.serve(context)
+                    return None
+                failure = await self._serve_endless(name, method, context)
         except KvorumError as error:
-            return failure_of(error)
-        return None
+            failure = failure_of(error)
+        # etcd's Go client gives up its watches on any status but UNAVAILABLE, because etcd does
+        # not end a stream whose token has expired. The client logs in again when it resumes.
+        if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
+            return STREAM_NEEDS_LOGIN
+        return failure
 
     async def _serve_endless(
         self, name: str, method: EtcdMethod, context: Context

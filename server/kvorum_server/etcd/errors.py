@@ -56,6 +56,10 @@ PERMISSION_DENIED = etcd_failure(Status.PERMISSION_DENIED, "permission denied")
 NO_LEADER = etcd_failure(Status.UNAVAILABLE, "no leader")
 STOPPED = etcd_failure(Status.UNAVAILABLE, "server stopped")
 TIMED_OUT = etcd_failure(Status.UNAVAILABLE, "request timed out")
+STREAM_NEEDS_LOGIN = kvorum_failure(
+    Status.UNAVAILABLE,
+    "the token of this stream is missing, expired or revoked; log in and open the stream again",
+)
 
 _OF_ERRORS: dict[type, Failure] = {
     sdk.KeyNotFound: KEY_NOT_FOUND,
