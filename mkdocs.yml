@@ -48,6 +48,7 @@ nav:
   - Guide:
       - guide/data-model.md
       - guide/client.md
+      - guide/values.md
       - guide/transactions.md
       - guide/watches.md
       - guide/coordination.md

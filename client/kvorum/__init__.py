@@ -19,6 +19,7 @@ from kvorum._errors import (
     Compacted,
     Conflict,
     DeadlineExceeded,
+    DecodeError,
     DiskFull,
     FutureRevision,
     InvalidRequest,
@@ -48,6 +49,7 @@ from kvorum._errors import (
 )
 from kvorum._io.channel import Transport
 from kvorum._io.connector import TLS
+from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import BlockingLease, Lease
 from kvorum._kv.watch import BlockingWatch, Watch
 from kvorum._operations import (
@@ -79,6 +81,10 @@ from kvorum._recipes.read_write_lock import BlockingReadWriteLock, ReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore, Semaphore
 from kvorum._recipes.view import BlockingView, View
 from kvorum._transactions.transactions import BlockingTransaction, Transaction
+from kvorum._typed.client import BlockingTypedClient, TypedClient
+from kvorum._typed.values import JSON, TEXT, Codec, TypedEvent, TypedItem
+from kvorum._typed.view import BlockingTypedView, TypedView
+from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
 from kvorum._types import (
     Accounts,
     Activity,
@@ -86,6 +92,7 @@ from kvorum._types import (
     ClusterStatus,
     DeleteRangeResult,
     DeleteResult,
+    Duration,
     Event,
     ExpectedMember,
     Grant,
@@ -116,6 +123,8 @@ from kvorum._version import __version__
 
 __all__ = [
     "DEFAULT_ENDPOINTS",
+    "JSON",
+    "TEXT",
     "TLS",
     "Accounts",
     "Activity",
@@ -139,23 +148,29 @@ __all__ = [
     "BlockingReadWriteLock",
     "BlockingSemaphore",
     "BlockingTransaction",
+    "BlockingTypedClient",
+    "BlockingTypedView",
+    "BlockingTypedWatch",
     "BlockingView",
     "BlockingWatch",
     "Busy",
     "Client",
     "ClientClosed",
     "ClusterStatus",
+    "Codec",
     "Compacted",
     "Compare",
     "Conflict",
     "Counter",
     "DeadlineExceeded",
+    "DecodeError",
     "Delete",
     "DeleteRange",
     "DeleteRangeResult",
     "DeleteResult",
     "DiskFull",
     "DoubleBarrier",
+    "Duration",
     "Election",
     "Event",
     "ExpectedMember",
@@ -171,6 +186,7 @@ __all__ = [
     "InvalidRequest",
     "Item",
     "Job",
+    "KeyDict",
     "KeyNotFound",
     "KvorumError",
     "Leadership",
@@ -220,6 +236,11 @@ __all__ = [
     "Transport",
     "Txn",
     "TxnResult",
+    "TypedClient",
+    "TypedEvent",
+    "TypedItem",
+    "TypedView",
+    "TypedWatch",
     "Unauthenticated",
     "Unavailable",
     "UnknownOutcome",

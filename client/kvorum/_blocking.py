@@ -33,6 +33,8 @@ from typing import (
 from kvorum._core.scan import Paged
 from kvorum._errors import ClientClosed, KvorumError
 from kvorum._io.loop_thread import LoopCall, LoopThread, in_caller
+from kvorum._operations import as_seconds
+from kvorum._types import Duration
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -341,7 +343,7 @@ class BlockingEvent(Blocking[asyncio.Event]):
         """
         return self._original.is_set()
 
-    def wait(self, timeout: float | None = None) -> bool:
+    def wait(self, timeout: Duration | None = None) -> bool:
         """Wait until the event is set.
 
         Args:
@@ -358,7 +360,7 @@ class BlockingEvent(Blocking[asyncio.Event]):
 
         async def wait() -> None:
             with suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
+                async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
                     await self._original.wait()
 
         if not self.is_set():

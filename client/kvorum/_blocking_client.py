@@ -23,6 +23,7 @@ from kvorum._recipes.barrier import BlockingBarrier, BlockingDoubleBarrier
 from kvorum._recipes.counter import BlockingCounter
 from kvorum._recipes.election import BlockingElection
 from kvorum._recipes.lock import BlockingLock
+from kvorum._recipes.methods import blocking_run_as_leader
 from kvorum._recipes.optimistic import BlockingOptimistic
 from kvorum._recipes.party import BlockingParty
 from kvorum._recipes.queue import BlockingQueue
@@ -30,7 +31,8 @@ from kvorum._recipes.read_write_lock import BlockingReadWriteLock
 from kvorum._recipes.semaphore import BlockingSemaphore
 from kvorum._recipes.view import BlockingView
 from kvorum._transactions.transactions import BlockingTransaction, blocking_run_transaction
-from kvorum._types import Bytes
+from kvorum._typed.client import BlockingTypedClient
+from kvorum._types import Bytes, Duration
 
 
 class Client(Blocking[AsyncClient]):
@@ -52,7 +54,7 @@ class Client(Blocking[AsyncClient]):
         self,
         endpoints: str | Sequence[str] = DEFAULT_ENDPOINTS,
         *,
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         cluster_id: bytes | str | None = None,
         sessions: bool = True,
         balancing: Balancing = "sticky",
@@ -107,6 +109,7 @@ class Client(Blocking[AsyncClient]):
     delete_range = blocking(AsyncClient.delete_range)
     compare_and_set = blocking(AsyncClient.compare_and_set)
     update = blocking(AsyncClient.update)
+    typed = plain(AsyncClient.typed, BlockingTypedClient)
     optimistic = plain(AsyncClient.optimistic, BlockingOptimistic)
     counter = plain(AsyncClient.counter, BlockingCounter)
     increment = blocking(AsyncClient.increment)
@@ -134,6 +137,7 @@ class Client(Blocking[AsyncClient]):
     read_write_lock = plain(AsyncClient.read_write_lock, BlockingReadWriteLock)
     semaphore = plain(AsyncClient.semaphore, BlockingSemaphore)
     election = plain(AsyncClient.election, BlockingElection)
+    run_as_leader = blocking_run_as_leader
     queue = plain(AsyncClient.queue, BlockingQueue)
     party = plain(AsyncClient.party, BlockingParty)
     barrier = plain(AsyncClient.barrier, BlockingBarrier)

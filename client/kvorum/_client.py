@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from types import TracebackType
-from typing import Self, get_args
+from typing import Self, TypeVar, get_args
 
 from kvorum._cluster.backup import BackupMethods
 from kvorum._cluster.identity import IdentityMethods
@@ -26,9 +26,14 @@ from kvorum._io.login import login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
+from kvorum._operations import as_seconds
 from kvorum._recipes.methods import RecipeMethods
 from kvorum._transactions.transactions import TransactionMethods
-from kvorum._types import Bytes
+from kvorum._typed.client import TypedClient
+from kvorum._typed.values import Codec
+from kvorum._types import Bytes, Duration
+
+T = TypeVar("T")
 
 
 class AsyncClient(
@@ -52,7 +57,8 @@ class AsyncClient(
     After its loop is closed, as at the end of `asyncio.run`, it moves to the next loop that uses
     it. Leases survive this move; watches and views do not.
 
-    Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`. Every call
+    Keys and values are `bytes` or `str` (encoded as UTF-8), and are returned as `bytes`; `typed`
+    converts values to other types. Durations are in seconds, or a `timedelta`. Every call
     ends within about 50 ms of its deadline and can be cancelled at any time.
 
     Each method lists only its specific errors. Any call may also raise `Unavailable` (including
@@ -103,7 +109,7 @@ class AsyncClient(
         self,
         endpoints: str | Sequence[str] = DEFAULT_ENDPOINTS,
         *,
-        timeout: float = 5.0,
+        timeout: Duration = 5.0,
         cluster_id: bytes | str | None = None,
         sessions: bool = True,
         balancing: Balancing = "sticky",
@@ -115,6 +121,7 @@ class AsyncClient(
         token: str | None = None,
         namespace: Bytes | None = None,
     ) -> None:
+        timeout = as_seconds(timeout)
         if not timeout > 0:
             raise InvalidRequest(f"timeout is {timeout}; it must be a positive number of seconds")
         if balancing not in get_args(Balancing):
@@ -164,6 +171,23 @@ class AsyncClient(
         if "_recipes" in vars(self):
             self._recipes.leases.close()
         await self._caller.connections.close()
+
+    def typed(self, codec: Codec[T]) -> TypedClient[T]:
+        """Return a client that reads and writes application objects instead of bytes.
+
+        Args:
+            codec: `JSON`, `TEXT`, or a `Codec` with any pair of encode and decode functions.
+
+        Returns:
+            A `TypedClient` that shares this client's connections.
+
+        Example::
+
+            settings = kv.typed(JSON)
+            await settings.put("limits", {"users": 5})
+            assert (await settings.get("limits")).value["users"] == 5
+        """
+        return TypedClient(self, codec)
 
     async def endpoints(self) -> tuple[str, ...]:
         """Return the addresses of all known nodes.

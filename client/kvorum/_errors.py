@@ -6,9 +6,15 @@ WINDOW_EXCEEDED) and leadership errors (NOT_LEADER, UNCERTAIN) are handled inter
 caller only as `UnknownOutcome` or `Unavailable`.
 """
 
-from kvorum._types import Item
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.shorten import shorten
+
+if TYPE_CHECKING:
+    from kvorum._types import Item
 
 
 class KvorumError(Exception):
@@ -109,6 +115,21 @@ class SeveralPartitions(InvalidRequest):
 
 class WrongGroup(InvalidRequest):
     """No reachable node holds the key's partition."""
+
+
+class DecodeError(KvorumError, ValueError):
+    """A stored value cannot be decoded as text, as JSON or by a `Codec`.
+
+    Attributes:
+        key: The key that has the value.
+    """
+
+    def __init__(self, message: str, key: bytes) -> None:
+        super().__init__(message)
+        self.key = key
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return _restore, (type(self), self.args), vars(self)
 
 
 class OutOfBounds(KvorumError):

@@ -5,15 +5,18 @@ key space. Keys that start with a zero byte are reserved for the cluster and for
 locks. Users can neither name nor scan them; recipes use `RecipeKey`.
 """
 
+import contextlib
 import math
 import re
+import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from operator import index
 from typing import SupportsIndex, TypeAlias, Union
 
 from kvorum._errors import InvalidRequest, LimitExceeded
-from kvorum._types import Bytes
+from kvorum._types import Bytes, Duration
 from kvorum_proto import command_pb2 as wire
 
 RESERVED = b"\x00"
@@ -142,6 +145,21 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
     return first or FIRST_KEY, last
 
 
+def check_everything(key: bytes, range_end: bytes, everything: bool, stacklevel: int) -> None:
+    """Check the range of a delete against its argument `everything`. Warn if the range covers all
+    keys without that argument, because an unset variable can cause this by accident.
+    """
+    covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
+    if everything and not covers_all:
+        raise InvalidRequest("give either a range or everything=True, not both")
+    if covers_all and not everything:
+        warnings.warn(
+            "the range to delete is empty or missing, so it covers every key; pass everything=True "
+            "if that is intended",
+            stacklevel=stacklevel + 1,
+        )
+
+
 # --- Operations ---
 
 
@@ -163,7 +181,7 @@ class Put:
     value: Bytes
     previous: bool = False
     lease: SupportsIndex | None = None
-    ttl: float | None = None
+    ttl: Duration | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,12 +223,18 @@ class DeleteRange:
         end: The end of the range (exclusive). Defaults to the end of the key space.
         prefix: Select the keys with this prefix, instead of `start` and `end`.
         previous: Include the deleted items in the result.
+        everything: Delete all keys. An empty or missing range does so too, but with a warning.
     """
 
     start: Bytes | None = None
     end: Bytes | None = None
     prefix: Bytes | None = None
     previous: bool = False
+    everything: bool = False
+
+    def __post_init__(self) -> None:
+        with contextlib.suppress(InvalidRequest, TypeError):  # the txn reports an invalid range
+            check_everything(*range_of(self.start, self.end, self.prefix), self.everything, 3)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -374,19 +398,29 @@ def write_increment(target: wire.Increment, operation: Increment) -> None:
         target.maximum = as_int64(operation.maximum, "maximum")
 
 
-def as_ttl_ms(ttl: float) -> int:
+def as_seconds(duration: Duration) -> float:
+    """Convert `duration`, a number of seconds or a `timedelta`, to seconds.
+
+    >>> as_seconds(timedelta(minutes=1)), as_seconds(1.5)
+    (60.0, 1.5)
+    """
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def as_ttl_ms(ttl: Duration) -> int:
     """Convert `ttl`, a time to live in seconds, to milliseconds. Raise `InvalidRequest` if the
     result is below 1 or does not fit in 64 bits. The cluster enforces its own minimum and maximum.
 
     >>> as_ttl_ms(1.5)
     1500
     """
+    ttl = as_seconds(ttl)
     if not 1 <= ttl * 1000 <= INT64_MAX:
         raise InvalidRequest(f"ttl is {ttl} s; it must be a positive number of seconds")
     return round(ttl * 1000)
 
 
-def as_timeout(seconds: float) -> float:
+def as_timeout(timeout: Duration) -> float:
     """Validate a timeout. A negative value, as left by an expired deadline, becomes 0.
 
     >>> as_timeout(1.5), as_timeout(-0.001)
@@ -395,6 +429,7 @@ def as_timeout(seconds: float) -> float:
     Traceback (most recent call last):
     kvorum.InvalidRequest: timeout is too large; give a number of seconds that fits into a float
     """
+    seconds = as_seconds(timeout)
     try:
         number = float(seconds)
     except OverflowError:
@@ -406,7 +441,7 @@ def as_timeout(seconds: float) -> float:
     return max(seconds, 0)
 
 
-def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: float | None) -> None:
+def write_lifetime(target: wire.Put, lease: SupportsIndex | None, ttl: Duration | None) -> None:
     """Set how the key of the protobuf put request `target` expires: with `lease`, after `ttl`
     seconds, or never if both are None. Raise `InvalidRequest` if both are given.
     """
@@ -435,6 +470,8 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.previous = operation.previous
         case DeleteRange():
             key, end = range_of(operation.start, operation.end, operation.prefix)
+            if operation.everything:
+                check_everything(key, end, True, 1)
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous
             target.delete_range.atomic = True

@@ -4,11 +4,32 @@ Keys and values are always returned as `bytes`. Each partition counts its own re
 never a valid revision.
 """
 
+import json
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Literal, TypeAlias, Union
+from datetime import timedelta
+from typing import Any, Literal, TypeAlias, TypeVar, Union
+
+from kvorum._errors import DecodeError
+
+T = TypeVar("T")
 
 Bytes: TypeAlias = str | bytes
 """A key, value or name. A `str` is encoded as UTF-8."""
+
+Duration: TypeAlias = float | timedelta
+"""A length of time: a number of seconds, or a `timedelta`."""
+
+
+def decode_value(key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T:
+    """Return `decode(value)`. If that fails, raise a `DecodeError` that names `key`."""
+    try:
+        return decode(value)
+    except Exception as error:
+        reason = " ".join(str(error).split())
+        raise DecodeError(
+            f"cannot decode the value of {key!r}: {type(error).__name__}: {reason}", key
+        ) from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +53,27 @@ class Item:
     mod_revision: int
     version: int
     lease: int = 0
+
+    @property
+    def text(self) -> str:
+        """The value as UTF-8 text. Raises `DecodeError` if it is not valid UTF-8."""
+        return decode_value(self.key, self.value, bytes.decode)
+
+    def json(self) -> Any:
+        """Parse the value as JSON.
+
+        Returns:
+            The parsed value.
+
+        Raises:
+            DecodeError: The value is not valid JSON.
+
+        Example::
+
+            await kv.put("limits", '{"users": 5}')
+            assert (await kv.get("limits")).json() == {"users": 5}
+        """
+        return decode_value(self.key, self.value, json.loads)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +101,28 @@ class Event:
     create_revision: int = 0
     version: int = 0
     lease: int = 0
+
+    @property
+    def text(self) -> str:
+        """The value as UTF-8 text. Raises `DecodeError` if it is not valid UTF-8."""
+        return decode_value(self.key, self.value, bytes.decode)
+
+    def json(self) -> Any:
+        """Parse the value as JSON.
+
+        Returns:
+            The parsed value.
+
+        Raises:
+            DecodeError: The value is not valid JSON, or the event is a delete.
+
+        Example::
+
+            async with kv.watch("size") as watch:
+                await kv.put("size", "3")
+                assert (await watch.next()).json() == 3
+        """
+        return decode_value(self.key, self.value, json.loads)
 
     @property
     def item(self) -> Item | None:

@@ -37,6 +37,7 @@ PAGES = (
     "docs/guide/coordination.md",
     "docs/guide/data-model.md",
     "docs/guide/transactions.md",
+    "docs/guide/values.md",
     "docs/reference/errors.md",
 )
 """Documents whose Python blocks run as examples, with the default endpoints replaced.
@@ -133,13 +134,13 @@ async def run_asynchronous(cluster: Cluster, code: str, options: Mapping[str, An
         AsyncClient(cluster.endpoints, **options) as kv,
         asyncio.timeout(EXAMPLE_SECONDS),
     ):
-        await kv.delete_range()
+        await kv.delete_range(everything=True)
         await function_of(code, "async def")(kv)
 
 
 def run_blocking(cluster: Cluster, code: str, options: Mapping[str, Any]) -> None:
     with Client(cluster.endpoints, **options) as kv:
-        kv.delete_range()
+        kv.delete_range(everything=True)
         function_of(code, "def")(kv)
 
 

@@ -52,7 +52,7 @@ async def test_namespaces_are_isolated(
         b"x",
     ]
     assert await neighbour.count() == 1
-    assert (await team.delete_range(previous=True)).previous[0].key == b"x"
+    assert (await team.delete_range(everything=True, previous=True)).previous[0].key == b"x"
     assert [item.key async for item in kv.scan()] == [b"team-a", b"team-ab/x"]
 
 

@@ -99,7 +99,7 @@ async def test_write_to_several_partitions_with_one_down_has_unknown_outcome(
     with pytest.raises(UnknownOutcome):
         await kv.put_many({unreachable: "value", reachable: "value"})
     with pytest.raises(UnknownOutcome):
-        await kv.delete_range()
+        await kv.delete_range(everything=True)
     assert await kv.get(reachable, timeout=30) is None
     with pytest.raises(Unavailable):
         await kv.put_many({unreachable: "value"})

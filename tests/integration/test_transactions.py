@@ -262,7 +262,7 @@ async def test_cross_partition_transaction_requires_sessions(
 
 def test_transactions_work_with_the_blocking_client(cluster: Cluster) -> None:
     with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
-        kv.delete_range()
+        kv.delete_range(everything=True)
         with kv.transaction() as t:
             t.put("a", "1")
             t.increment("b", by=2)

@@ -232,7 +232,7 @@ class Cluster:
             for lease in kv.leases():
                 with contextlib.suppress(LeaseNotFound):
                     kv.revoke_lease(lease.id)
-            kv.delete_range()
+            kv.delete_range(everything=True)
         return self
 
     async def leader(self, group: int = 1) -> NodeProcess:

@@ -306,7 +306,7 @@ async def _compare_and_set(
     client: AsyncClient, key: bytes, value: bytes, expected: bytes | None
 ) -> PutResult:
     try:
-        return await client.compare_and_set(key, value, expected=expected)
+        return await client.compare_and_set(key, value, expected=expected, keep_ttl=False)
     except Conflict as conflict:
         current = conflict.current
         if current is None:

@@ -39,7 +39,7 @@ from kvorum._io.caller import Caller
 from kvorum._io.channel import failure_of, responses
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.global_read_lock import global_read_lock
-from kvorum._types import BackupSummary
+from kvorum._types import BackupSummary, Duration
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
@@ -94,7 +94,7 @@ class BackupMethods(KeyValue):
         source: str = "",
         without: Collection[int] = (),
         progress: Callable[[int, int], None] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> BackupSummary:
         """Write a consistent snapshot of the whole cluster to a file.
 
@@ -142,7 +142,7 @@ class _Backup:
         source: str,
         without: Collection[int],
         progress: Callable[[int, int], None] | None,
-        timeout: float | None,
+        timeout: Duration | None,
     ) -> None:
         self._caller = caller
         self._writer = BackupWriter(file.write)

@@ -6,7 +6,7 @@ from kvorum._errors import Malformed, Unavailable
 from kvorum._io.channel import failure_of, request
 from kvorum._io.login import UNIMPLEMENTED
 from kvorum._kv.key_value import KeyValue
-from kvorum._types import Grant, Identity
+from kvorum._types import Duration, Grant, Identity
 from kvorum_proto.auth_pb2 import WhoAmIRequest, WhoAmIResponse
 from kvorum_proto.wire.stream import StreamBroken
 
@@ -16,7 +16,7 @@ NODE_SECONDS_MIN = 1.0
 class IdentityMethods(KeyValue):
     """Identity methods of `AsyncClient`."""
 
-    async def whoami(self, *, timeout: float | None = None) -> Identity:
+    async def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user that this client acts as, and whether auth is enabled.
 
         Args:

@@ -15,7 +15,7 @@ from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
-from kvorum._types import Member, Membership
+from kvorum._types import Duration, Member, Membership
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 
 NAME = "the name of the member"
@@ -24,7 +24,7 @@ NAME = "the name of the member"
 class MemberMethods(KeyValue):
     """Membership methods of `AsyncClient`."""
 
-    async def members(self, *, timeout: float | None = None) -> tuple[Member, ...]:
+    async def members(self, *, timeout: Duration | None = None) -> tuple[Member, ...]:
         """List the members of the cluster, including those that are leaving.
 
         Args:
@@ -40,7 +40,7 @@ class MemberMethods(KeyValue):
         """
         return await _query_members(self._caller, MEMBERS, timeout)
 
-    async def membership(self, *, timeout: float | None = None) -> Membership:
+    async def membership(self, *, timeout: Duration | None = None) -> Membership:
         """Return the members, the added nodes that have not joined yet, and the progress of
         membership changes.
 
@@ -66,7 +66,7 @@ class MemberMethods(KeyValue):
         address: str,
         *,
         learner: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Allow a new node to join. Start the node with `--join` afterwards.
 
@@ -97,7 +97,7 @@ class MemberMethods(KeyValue):
         *,
         new_name: str = "",
         address: str = "",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Replace a member with a new node. The member leaves once the new node has caught up.
 
@@ -127,7 +127,7 @@ class MemberMethods(KeyValue):
         submission.replace_member.address = address
         await _change(self._caller, submission, timeout)
 
-    async def promote_member(self, name: str, *, timeout: float | None = None) -> None:
+    async def promote_member(self, name: str, *, timeout: Duration | None = None) -> None:
         """Promote a learner to a voter.
 
         Args:
@@ -147,7 +147,7 @@ class MemberMethods(KeyValue):
         submission.promote_member.name = as_text(name, NAME)
         await _change(self._caller, submission, timeout)
 
-    async def remove_member(self, name: str, *, timeout: float | None = None) -> None:
+    async def remove_member(self, name: str, *, timeout: Duration | None = None) -> None:
         """Remove a member, or cancel the addition of a node that has not joined yet.
 
         Removal is permanent: the node's data directory can never rejoin this cluster.
@@ -170,7 +170,7 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def drain_member(
-        self, name: str, *, undo: bool = False, timeout: float | None = None
+        self, name: str, *, undo: bool = False, timeout: Duration | None = None
     ) -> None:
         """Move a member's partitions to other nodes, without removing the member.
 
@@ -194,7 +194,9 @@ class MemberMethods(KeyValue):
         submission.drain_member.undo = undo
         await _change(self._caller, submission, timeout)
 
-    async def move_member(self, name: str, address: str, *, timeout: float | None = None) -> None:
+    async def move_member(
+        self, name: str, address: str, *, timeout: Duration | None = None
+    ) -> None:
         """Change a member's address. The member keeps its data and its vote.
 
         A node that restarts with a new address normally announces it. Use this method if the node
@@ -223,7 +225,7 @@ class MemberMethods(KeyValue):
         submission.set_member.weight = member.weight
         await _change(self._caller, submission, timeout)
 
-    async def raise_level(self, level: int, *, timeout: float | None = None) -> None:
+    async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
         """Raise the cluster's feature level, to finish an upgrade. The level is a version number
         that determines which features the nodes may use.
 
@@ -250,7 +252,7 @@ class MemberMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def transfer_leadership(
-        self, group: int, target: str = "", *, timeout: float | None = None
+        self, group: int, target: str = "", *, timeout: Duration | None = None
     ) -> None:
         """Request that a group's leader hand over to another node.
 
@@ -284,7 +286,7 @@ class MemberMethods(KeyValue):
         )
 
 
-async def _member(client: MemberMethods, name: str, timeout: float | None) -> Member:
+async def _member(client: MemberMethods, name: str, timeout: Duration | None) -> Member:
     present = {member.name: member for member in await client.members(timeout=timeout)}
     if name not in present:
         known = ", ".join(sorted(present))
@@ -292,7 +294,7 @@ async def _member(client: MemberMethods, name: str, timeout: float | None) -> Me
     return present[name]
 
 
-async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: float | None) -> T_co:
+async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: Duration | None) -> T_co:
     await caller.table("members", timeout)
     query = Query()
     query.members.SetInParent()
@@ -300,7 +302,7 @@ async def _query_members(caller: Caller, decoder: Decoder[T_co], timeout: float 
     return await caller.query(route, query, decoder, timeout)
 
 
-async def _change(caller: Caller, submission: Submission, timeout: float | None) -> None:
+async def _change(caller: Caller, submission: Submission, timeout: Duration | None) -> None:
     await caller.table("members", timeout)
     batch = CommandBatch(submissions=[submission])
     route = caller.dispatcher.route(CATALOG_GROUP)

@@ -6,7 +6,7 @@ from kvorum._core.results import COMPACT, DELETE_RANGE
 from kvorum._errors import InvalidRequest, PermissionDenied
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import FIRST_KEY, as_whole
-from kvorum._types import ClusterStatus, NodeStatus, StateComparison
+from kvorum._types import ClusterStatus, Duration, NodeStatus, StateComparison
 from kvorum_proto.command_pb2 import CommandBatch
 
 
@@ -14,7 +14,7 @@ class ClusterMethods(KeyValue):
     """Compaction and status methods of `AsyncClient`."""
 
     async def compact(
-        self, revision: int, *, group: int | None = None, timeout: float | None = None
+        self, revision: int, *, group: int | None = None, timeout: Duration | None = None
     ) -> int:
         """Discard a partition's history before a revision.
 
@@ -45,7 +45,7 @@ class ClusterMethods(KeyValue):
         )
 
     async def current_revision(
-        self, *, group: int | None = None, timeout: float | None = None
+        self, *, group: int | None = None, timeout: Duration | None = None
     ) -> int:
         """Return the revision of a partition, for example to choose one for `compact`.
 
@@ -78,13 +78,13 @@ class ClusterMethods(KeyValue):
             route = caller.dispatcher.route(group)
             return (await caller.command(route, batch, DELETE_RANGE, timeout)).revision
 
-    async def _resolve_group(self, group: int | None, action: str, timeout: float | None) -> int:
+    async def _resolve_group(self, group: int | None, action: str, timeout: Duration | None) -> int:
         table = await self._caller.table(action, timeout)
         if group is None and len(table.groups) > 1:
             raise InvalidRequest(f"this cluster has several partitions; name the group to {action}")
         return table.groups[0] if group is None else table.known(group)
 
-    async def status(self, endpoint: str, *, timeout: float | None = None) -> NodeStatus:
+    async def status(self, endpoint: str, *, timeout: Duration | None = None) -> NodeStatus:
         """Return the status of one node. This does not require a quorum.
 
         Args:
@@ -109,7 +109,7 @@ class ClusterMethods(KeyValue):
         )
 
     async def cluster_status(
-        self, *, activity: bool = False, timeout: float | None = None
+        self, *, activity: bool = False, timeout: Duration | None = None
     ) -> ClusterStatus:
         """Return the status of every node of the cluster. This does not require a quorum.
 
@@ -138,7 +138,9 @@ class ClusterMethods(KeyValue):
             activity=activity,
         )
 
-    async def compare_states(self, *, timeout: float | None = None) -> tuple[StateComparison, ...]:
+    async def compare_states(
+        self, *, timeout: Duration | None = None
+    ) -> tuple[StateComparison, ...]:
         """Check now whether the replicas of each Raft group store identical data.
 
         The replicas read all their rows at a throttled rate, so allow enough time. The cluster

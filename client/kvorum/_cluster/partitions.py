@@ -4,13 +4,13 @@ from kvorum._core.dispatch import Dispatcher
 from kvorum._core.routing import RoutingTable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key
-from kvorum._types import Bytes, Partition
+from kvorum._types import Bytes, Duration, Partition
 
 
 class PartitionMethods(KeyValue):
     """Partition lookup methods of `AsyncClient`."""
 
-    async def partitions(self, *, timeout: float | None = None) -> tuple[Partition, ...]:
+    async def partitions(self, *, timeout: Duration | None = None) -> tuple[Partition, ...]:
         """List the partitions of the cluster.
 
         Args:
@@ -27,7 +27,7 @@ class PartitionMethods(KeyValue):
         table = await self._caller.table("partitions", timeout)
         return tuple(_describe(self._caller.dispatcher, table, group) for group in table.groups)
 
-    async def partition_of(self, key: Bytes, *, timeout: float | None = None) -> Partition:
+    async def partition_of(self, key: Bytes, *, timeout: Duration | None = None) -> Partition:
         """Return the partition of a key. Keys with the same `{tag}` are in the same partition.
 
         Args:

@@ -14,7 +14,7 @@ from kvorum._core.routing import CATALOG_GROUP
 from kvorum._errors import InvalidRequest
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import as_key, as_text, range_of
-from kvorum._types import Accounts, Bytes
+from kvorum._types import Accounts, Bytes, Duration
 from kvorum_proto.command_pb2 import (
     ChangeRole,
     Grant,
@@ -30,7 +30,7 @@ from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
 class UserMethods(KeyValue):
     """User, role and authentication methods of `AsyncClient`."""
 
-    async def accounts(self, *, timeout: float | None = None) -> Accounts:
+    async def accounts(self, *, timeout: Duration | None = None) -> Accounts:
         """Return the users and roles of the cluster, and whether auth is enabled.
 
         When auth is enabled, this and the other account methods require the `users` capability.
@@ -59,7 +59,7 @@ class UserMethods(KeyValue):
         *,
         password: str | None = None,
         roles: Sequence[str] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Create a user.
 
@@ -87,7 +87,7 @@ class UserMethods(KeyValue):
         await _change(self._caller, submission, timeout)
 
     async def set_password(
-        self, name: str, password: str | None, *, timeout: float | None = None
+        self, name: str, password: str | None, *, timeout: Duration | None = None
     ) -> None:
         """Change or remove a user's password, invalidating the old tokens and connections.
 
@@ -116,7 +116,7 @@ class UserMethods(KeyValue):
         if login is not None and login.user == name and login.password and password:
             login.password = password
 
-    async def remove_user(self, name: str, *, timeout: float | None = None) -> None:
+    async def remove_user(self, name: str, *, timeout: Duration | None = None) -> None:
         """Delete a user.
 
         Args:
@@ -138,7 +138,7 @@ class UserMethods(KeyValue):
         submission.remove_user.name = name
         await _change(self._caller, submission, timeout)
 
-    async def add_role(self, name: str, *, timeout: float | None = None) -> None:
+    async def add_role(self, name: str, *, timeout: Duration | None = None) -> None:
         """Create a role without permissions. An existing role is left unchanged.
 
         Args:
@@ -154,7 +154,7 @@ class UserMethods(KeyValue):
         submission.add_role.name = as_text(name, "the name of the role")
         await _change(self._caller, submission, timeout)
 
-    async def remove_role(self, name: str, *, timeout: float | None = None) -> None:
+    async def remove_role(self, name: str, *, timeout: Duration | None = None) -> None:
         """Delete a role and remove it from all users.
 
         Args:
@@ -189,7 +189,7 @@ class UserMethods(KeyValue):
         write: bool = False,
         capabilities: Sequence[str] = (),
         users: Sequence[str] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Add key permissions, capabilities (administrative permissions) or users to a role.
 
@@ -237,7 +237,7 @@ class UserMethods(KeyValue):
         write: bool = False,
         capabilities: Sequence[str] = (),
         users: Sequence[str] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Remove key permissions, capabilities (administrative permissions) or users from a role.
 
@@ -276,7 +276,7 @@ class UserMethods(KeyValue):
         _check_granted(change, known)
         await _change(self._caller, Submission(change_role=change), timeout)
 
-    async def enable_auth(self, *, timeout: float | None = None) -> None:
+    async def enable_auth(self, *, timeout: Duration | None = None) -> None:
         """Enable authentication, so that every request requires a permission.
 
         Args:
@@ -294,7 +294,7 @@ class UserMethods(KeyValue):
         """
         await _change(self._caller, _set_auth(enabled=True), timeout)
 
-    async def disable_auth(self, *, timeout: float | None = None) -> None:
+    async def disable_auth(self, *, timeout: Duration | None = None) -> None:
         """Disable authentication, giving every client full access. Users and roles are kept.
 
         Args:
@@ -308,7 +308,7 @@ class UserMethods(KeyValue):
         await _change(self._caller, _set_auth(enabled=False), timeout)
 
     async def revoke_certificate(
-        self, serial: str, *, name: str = "", undo: bool = False, timeout: float | None = None
+        self, serial: str, *, name: str = "", undo: bool = False, timeout: Duration | None = None
     ) -> None:
         """Revoke a certificate; nodes close its connections within two seconds.
 
@@ -340,7 +340,7 @@ class UserMethods(KeyValue):
         command = RevokeCertificate(serial=serial, name=as_text(name, "the name"), undo=undo)
         await _change(self._caller, Submission(revoke_certificate=command), timeout)
 
-    async def rotate_token_key(self, *, timeout: float | None = None) -> None:
+    async def rotate_token_key(self, *, timeout: Duration | None = None) -> None:
         """Replace the key that signs tokens; nodes reject all earlier tokens within two seconds.
 
         Clients with a password log in again automatically.

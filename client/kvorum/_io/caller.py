@@ -22,6 +22,7 @@ from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
 from kvorum._operations import as_timeout
+from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.net.endpoints import Endpoint
@@ -81,13 +82,13 @@ class Caller:
             "or a lease; pass the endpoints and create a client in each process"
         )
 
-    def seconds(self, timeout: float | None) -> float:
+    def seconds(self, timeout: Duration | None) -> float:
         """Return the time limit of a request in seconds: `timeout` after validation, or the
         client's default if `timeout` is None.
         """
         return self.timeout if timeout is None else as_timeout(timeout)
 
-    async def table(self, purpose: str, timeout: float | None) -> RoutingTable:
+    async def table(self, purpose: str, timeout: Duration | None) -> RoutingTable:
         """Return the table that maps keys to partitions, first connecting to a node if it is not
         known yet.
         """
@@ -100,7 +101,7 @@ class Caller:
         return table
 
     async def revisions(
-        self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: float | None
+        self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: Duration | None
     ) -> dict[int, int]:
         """Return the current revision of each Raft group in `groups`. These revisions include every
         acknowledged write to the key range from `key` to `range_end`.
@@ -117,7 +118,7 @@ class Caller:
         ]
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
-    async def log_time(self, group: int, timeout: float | None) -> int:
+    async def log_time(self, group: int, timeout: Duration | None) -> int:
         """Estimate the current time in milliseconds on the clock of the Raft group `group`. That
         clock is the timestamp that the leader writes into log entries.
 
@@ -134,19 +135,19 @@ class Caller:
         return self.dispatcher.route(table.group_of(key), any_replica=stale)
 
     def start_command(
-        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
+        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a command. It is sent by the end of this event loop iteration."""
         return self._start(route, batch, decoder, timeout, idempotent=False)
 
     def start_idempotent(
-        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
+        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a command that is safe to apply twice, so its retries need no deduplication."""
         return self._start(route, batch, decoder, timeout, idempotent=True)
 
     def start_urgent(
-        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
+        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue an idempotent command, such as a lease renewal, to be sent before all other
         requests.
@@ -158,7 +159,7 @@ class Caller:
         route: Route,
         batch: CommandBatch,
         decoder: Decoder[T],
-        timeout: float | None,
+        timeout: Duration | None,
         *,
         idempotent: bool,
         urgent: bool = False,
@@ -176,7 +177,7 @@ class Caller:
         return call, future
 
     def start_query(
-        self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
+        self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue a query. It is sent by the end of this event loop iteration."""
         pump, timeout = self.connections.pump(), self.seconds(timeout)
@@ -291,19 +292,19 @@ class Caller:
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
     async def command(
-        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
+        self, route: Route, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         """Send a command and return its result."""
         return await self.finish(self.start_command(route, batch, decoder, timeout))
 
     async def query(
-        self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
+        self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         """Send a query and return its result."""
         return await self.finish(self.start_query(route, query, decoder, timeout))
 
     async def command_on(
-        self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: float | None
+        self, key: bytes, batch: CommandBatch, decoder: Decoder[T], timeout: Duration | None
     ) -> T:
         """Send a command to the Raft group that stores `key`, and return its result."""
         table = self.dispatcher.table

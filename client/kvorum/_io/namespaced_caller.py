@@ -10,7 +10,7 @@ from kvorum._core.results import Decoder, event_of
 from kvorum._core.route import Route
 from kvorum._core.subscriptions import Reader
 from kvorum._io.caller import Caller, Pending
-from kvorum._types import Bytes, Event
+from kvorum._types import Bytes, Duration, Event
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 
@@ -33,7 +33,7 @@ class NamespacedCaller(Caller):
         route: Route,
         batch: CommandBatch,
         decoder: Decoder[T],
-        timeout: float | None,
+        timeout: Duration | None,
         *,
         idempotent: bool,
         urgent: bool = False,
@@ -48,7 +48,7 @@ class NamespacedCaller(Caller):
         )
 
     def start_query(
-        self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
+        self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         return super().start_query(
             route, self._namespace.query(query), self._decoder(decoder), timeout

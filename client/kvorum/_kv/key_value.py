@@ -7,6 +7,7 @@ a stale read, which takes load off the leaders.
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Literal, SupportsIndex
 
@@ -24,6 +25,7 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
+from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.txn_reads import complete_reads
 from kvorum._kv.watch import Places, Watch
@@ -36,7 +38,10 @@ from kvorum._operations import (
     Txn,
     as_bytes,
     as_key,
+    as_seconds,
+    as_ttl_ms,
     as_whole,
+    check_everything,
     range_of,
     write_increment,
     write_lifetime,
@@ -46,11 +51,13 @@ from kvorum._types import (
     Bytes,
     DeleteRangeResult,
     DeleteResult,
+    Duration,
     Item,
     PutResult,
     ScanResult,
     TxnResult,
 )
+from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
 
@@ -73,9 +80,9 @@ class KeyValue:
         value: Bytes,
         *,
         lease: SupportsIndex | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         previous: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Store a value under a key.
 
@@ -116,8 +123,8 @@ class KeyValue:
         return await self._caller.command_on(message.key, batch, PUT, timeout)
 
     async def put_many(
-        self, items: Mapping[str, Bytes] | Mapping[bytes, Bytes], *, timeout: float | None = None
-    ) -> dict[bytes, PutResult]:
+        self, items: Mapping[str, Bytes] | Mapping[bytes, Bytes], *, timeout: Duration | None = None
+    ) -> KeyDict[PutResult]:
         """Store many values concurrently. The writes are neither atomic nor ordered.
 
         If some writes fail, the error is raised after all have finished. More than 16,384 values
@@ -148,10 +155,10 @@ class KeyValue:
             return self._caller.start_command(self._caller.route(table, key), batch, PUT, timeout)
 
         results = await self._caller.finish_each(start, list(values))
-        return dict(zip(values, results, strict=True))
+        return KeyDict(zip(values, results, strict=True))
 
     async def delete(
-        self, key: Bytes, *, previous: bool = False, timeout: float | None = None
+        self, key: Bytes, *, previous: bool = False, timeout: Duration | None = None
     ) -> DeleteResult:
         """Delete a key. Deleting an absent key is not an error.
 
@@ -183,9 +190,10 @@ class KeyValue:
         prefix: Bytes | None = None,
         previous: bool = False,
         atomic: bool = False,
-        timeout: float | None = None,
+        everything: bool = False,
+        timeout: Duration | None = None,
     ) -> DeleteRangeResult:
-        """Delete the keys in a range. Without arguments, delete all keys.
+        """Delete the keys in a range.
 
         A large range is deleted in atomic steps, concurrently in all its partitions. After an
         error, some steps may have been applied; retry the call.
@@ -196,6 +204,7 @@ class KeyValue:
             prefix: Select the keys with this prefix, instead of `start` and `end`.
             previous: Include the deleted items in the result.
             atomic: Delete the whole range in a single step, or fail.
+            everything: Delete all keys. An empty or missing range does so too, but with a warning.
             timeout: The deadline for each step, in seconds.
 
         Returns:
@@ -212,6 +221,7 @@ class KeyValue:
             assert (await kv.delete_range(prefix="cache/")).deleted == 2
         """
         key, range_end = range_of(start, end, prefix)
+        check_everything(key, range_end, everything, 2)
         table = await self._caller.table("delete_range", timeout)
         positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
         is_spread = len(positions) > 1
@@ -249,7 +259,10 @@ class KeyValue:
         value: Bytes,
         *,
         expected: Item | Bytes | None,
-        timeout: float | None = None,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        keep_ttl: bool | None = None,
+        timeout: Duration | None = None,
     ) -> PutResult:
         """Store a value only if the key is in the expected state.
 
@@ -258,6 +271,10 @@ class KeyValue:
             value: The new value.
             expected: An `Item` (the key was not written since that read), a value (the key
                 currently has that value), or None (the key is absent).
+            lease: Attach the key to this lease, as in `put`.
+            ttl: Delete the key after this many seconds, as in `put`.
+            keep_ttl: True keeps the key's current lease or ttl. False removes it, as `put` does. By
+                default it is removed with a warning.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -281,9 +298,26 @@ class KeyValue:
             condition = is_unchanged(name, expected)
         else:
             condition = Field("value", name) == as_bytes(expected, "expected")
-        return PutResult(
-            await exchange(self._caller, name, as_bytes(value, "value"), condition, timeout)
+        put = wire.Put(key=name, value=as_bytes(value, "value"))
+        write_lifetime(put, lease, ttl)
+        has_lifetime = lease is not None or ttl is not None
+        if keep_ttl and has_lifetime:
+            raise InvalidRequest("give only one of keep_ttl, lease and ttl")
+        put.ignore_lease = bool(keep_ttl) and expected is not None
+        if lease is not None:
+            await grant_in((await self._caller.table("txn", timeout)).group_of(name), lease)
+        may_have_lease = expected.lease != 0 if isinstance(expected, Item) else expected is not None
+        may_warn = may_have_lease and keep_ttl is None and not has_lifetime
+        revision, had_lease = await exchange(
+            self._caller, put, condition, timeout, reports_lease=may_warn
         )
+        if had_lease:
+            warnings.warn(
+                "compare_and_set removed the ttl or lease of the key, which no longer expires; "
+                "pass keep_ttl=True to keep it, or keep_ttl=False to remove it without a warning",
+                stacklevel=2,
+            )
+        return PutResult(revision)
 
     async def increment(
         self,
@@ -292,7 +326,8 @@ class KeyValue:
         *,
         minimum: int | None = None,
         maximum: int | None = None,
-        timeout: float | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Atomically add to the decimal integer stored under a key.
 
@@ -301,6 +336,8 @@ class KeyValue:
             by: The number to add; may be negative.
             minimum: The lowest allowed result.
             maximum: The highest allowed result.
+            ttl: If this call creates the key, delete it after this many seconds. An existing key
+                keeps its expiry, so the key counts events in a fixed time window.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -318,9 +355,22 @@ class KeyValue:
         """
         self._caller.dispatcher.pending.check_capacity()
         batch = CommandBatch()
-        message = batch.submissions.add().increment
-        write_increment(message, Increment(key, by, minimum, maximum))
-        return await self._caller.command_on(message.key, batch, INCREMENT, timeout)
+        command = batch.submissions.add()
+        write_increment(command.increment, Increment(key, by, minimum, maximum))
+        name = command.increment.key
+        if ttl is not None:
+            first = wire.Put(key=name, value=b"%d" % by, ttl_ms=as_ttl_ms(ttl))
+            # If `by` is out of bounds, a plain increment either fails or finds an existing key.
+            if (minimum is None or minimum <= by) and (maximum is None or by <= maximum):
+                txn = wire.Txn(
+                    compares=[is_unchanged(name, None).message],
+                    success=[wire.Operation(put=first)],
+                    failure=[wire.Operation(increment=command.increment)],
+                )
+                command.txn.CopyFrom(txn)
+                result = await self._caller.command_on(name, batch, TXN, timeout)
+                return by if result.succeeded else result.results[0].increment.value
+        return await self._caller.command_on(name, batch, INCREMENT, timeout)
 
     async def txn(
         self,
@@ -328,7 +378,7 @@ class KeyValue:
         when: Iterable[Compare] = (),
         then: Iterable[Operation] = (),
         otherwise: Iterable[Operation] = (),
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> TxnResult:
         """Evaluate conditions and run one of two lists of operations, in one atomic step.
 
@@ -391,8 +441,8 @@ class KeyValue:
         key: Bytes,
         *,
         revision: int = 0,
-        max_staleness: float | None = None,
-        timeout: float | None = None,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Item | None:
         """Read one key.
 
@@ -436,9 +486,9 @@ class KeyValue:
         self,
         keys: Iterable[Bytes],
         *,
-        max_staleness: float | None = None,
-        timeout: float | None = None,
-    ) -> dict[bytes, Item | None]:
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> KeyDict[Item | None]:
         """Read many keys concurrently.
 
         The reads are independent and do not form a snapshot. More than 16,384 keys are read in
@@ -460,7 +510,7 @@ class KeyValue:
 
             await kv.put("a", "1")
             items = await kv.get_many(["a", "b"])
-            assert items[b"a"].value == b"1" and items[b"b"] is None
+            assert items["a"].value == b"1" and items[b"b"] is None
         """
         names = list(dict.fromkeys(map(as_key, keys)))
         template, stale = Query(), max_staleness is not None
@@ -477,7 +527,7 @@ class KeyValue:
             )
 
         items = await self._caller.finish_each(start, names)
-        return dict(zip(names, items, strict=True))
+        return KeyDict(zip(names, items, strict=True))
 
     def scan(
         self,
@@ -489,9 +539,9 @@ class KeyValue:
         reverse: bool = False,
         keys_only: bool = False,
         revision: int = 0,
-        max_staleness: float | None = None,
+        max_staleness: Duration | None = None,
         page_size: int = 1000,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncIterator[Item]:
         """Iterate over the items of a range in key order.
 
@@ -568,8 +618,8 @@ class KeyValue:
         end: Bytes | None = None,
         *,
         prefix: Bytes | None = None,
-        max_staleness: float | None = None,
-        timeout: float | None = None,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Count the keys in a range. Without arguments, count all keys.
 
@@ -618,7 +668,7 @@ class KeyValue:
         from_revision: int | Places = 0,
         previous: bool = False,
         only: Literal["put", "delete"] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Watch:
         """Watch a key or a range for changes. Without arguments, watch all keys.
 
@@ -744,7 +794,8 @@ class KeyValue:
         return Field("mod_revision", key, end)
 
 
-def _allow_staleness(query: Query, seconds: float) -> None:
+def _allow_staleness(query: Query, max_staleness: Duration) -> None:
+    seconds = as_seconds(max_staleness)
     if not 0 <= seconds * 1000 <= STALENESS_MS_MAX:
         raise InvalidRequest(f"max_staleness is {seconds} s; it must be between 0 and 1,000,000")
     query.consistency = Query.STALE
@@ -762,25 +813,27 @@ def is_unchanged(key: bytes, item: Item | None) -> Compare:
 
 async def exchange(
     caller: Caller,
-    key: bytes,
-    value: bytes,
+    put: wire.Put,
     condition: Compare,
-    timeout: float | None,
+    timeout: Duration | None,
     *,
-    keep_lease: bool = False,
-) -> int:
-    """Compare-and-set: store `value` under `key` if `condition` is true, and return the revision of
-    the write. Otherwise raise `Conflict`, which carries the key's current item.
+    reports_lease: bool = False,
+) -> tuple[int, bool]:
+    """Compare-and-set: apply `put` if `condition` is true. Otherwise raise `Conflict`, which
+    carries the key's current item.
+
+    Return the revision of the write and, with `reports_lease`, whether the key had a lease.
     """
-    batch = CommandBatch()
+    batch, key = CommandBatch(), put.key
     message = batch.submissions.add().txn
     message.compares.append(condition.message)
-    put = message.success.add().put
-    put.key, put.value, put.ignore_lease = key, value, keep_lease
+    message.success.add().put.CopyFrom(put)
+    if reports_lease:  # nested compares are evaluated before any write
+        message.success.add().txn.compares.add(key=key, relation=wire.Compare.NOT_EQUAL, lease=0)
     message.failure.add().range.key = key
     answer = await caller.command_on(key, batch, TXN, timeout)
     if answer.succeeded:
-        return answer.revision
+        return answer.revision, reports_lease and answer.results[1].txn.succeeded
     found = answer.results[0].range.items
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"

@@ -17,6 +17,7 @@ from kvorum._kv.lease_keeper import LeaseKeeper
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
+from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch
 
 
@@ -34,7 +35,7 @@ class Lease:
         assert await kv.get("service/web/1") is None
     """
 
-    def __init__(self, leases: LeaseKeeper, *, ttl: float, cancel_on_loss: bool) -> None:
+    def __init__(self, leases: LeaseKeeper, *, ttl: Duration, cancel_on_loss: bool) -> None:
         self._leases = leases
         self._ttl_ms = as_ttl_ms(ttl)
         self._guard = LossGuard(LeaseLost, "the lease", cancel=cancel_on_loss)

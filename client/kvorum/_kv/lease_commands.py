@@ -11,7 +11,7 @@ from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS
 from kvorum._operations import as_int64, as_ttl_ms
-from kvorum._types import LeaseInfo
+from kvorum._types import Duration, LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 
 T = TypeVar("T")
@@ -22,7 +22,9 @@ KEYS_PER_PAGE = 1000
 class LeaseMethods(KeyValue):
     """The methods of `AsyncClient` that manage leases by id."""
 
-    async def grant_lease(self, ttl: float, *, lease: int = 0, timeout: float | None = None) -> int:
+    async def grant_lease(
+        self, ttl: Duration, *, lease: int = 0, timeout: Duration | None = None
+    ) -> int:
         """Grant a lease in every partition. The caller renews it with `keep_alive`.
 
         Args:
@@ -59,7 +61,7 @@ class LeaseMethods(KeyValue):
             ) from error
         raise error
 
-    async def keep_alive(self, lease: int, *, timeout: float | None = None) -> float:
+    async def keep_alive(self, lease: int, *, timeout: Duration | None = None) -> float:
         """Renew a lease once.
 
         If the lease has ended in one partition, it is revoked in the others. Ids of `2**53` and
@@ -100,7 +102,7 @@ class LeaseMethods(KeyValue):
             raise LeaseNotFound(f"there is no lease {lease}; it has expired or was revoked")
         return min(renewed.values()) / 1000
 
-    async def revoke_lease(self, lease: int, *, timeout: float | None = None) -> int:
+    async def revoke_lease(self, lease: int, *, timeout: Duration | None = None) -> int:
         """Revoke a lease and delete its keys.
 
         Args:
@@ -132,7 +134,7 @@ class LeaseMethods(KeyValue):
             raise errors[0]
         return sum(deleted.values())
 
-    async def lease_info(self, lease: int, *, timeout: float | None = None) -> LeaseInfo | None:
+    async def lease_info(self, lease: int, *, timeout: Duration | None = None) -> LeaseInfo | None:
         """Return the state of a lease, including its keys.
 
         Args:
@@ -156,7 +158,7 @@ class LeaseMethods(KeyValue):
         return info
 
     async def _lease_info_in_group(
-        self, lease: int, group: int, timeout: float | None
+        self, lease: int, group: int, timeout: Duration | None
     ) -> LeaseInfo | None:
         """Return the state of a lease in one group, with the keys from all pages."""
         route = self._caller.dispatcher.route(group)
@@ -173,7 +175,7 @@ class LeaseMethods(KeyValue):
             if not next_key:
                 return replace(info, keys=tuple(keys))
 
-    async def leases(self, *, timeout: float | None = None) -> tuple[LeaseInfo, ...]:
+    async def leases(self, *, timeout: Duration | None = None) -> tuple[LeaseInfo, ...]:
         """List all leases of the cluster.
 
         Args:
@@ -222,7 +224,7 @@ def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
 class _Broadcast:
     """Sends lease commands to several Raft groups, with one deadline for all of them."""
 
-    def __init__(self, caller: Caller, timeout: float | None) -> None:
+    def __init__(self, caller: Caller, timeout: Duration | None) -> None:
         self._caller = caller
         self._timeout = caller.seconds(timeout)
         self._deadline = asyncio.get_running_loop().time() + self._timeout

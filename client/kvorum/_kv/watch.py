@@ -29,8 +29,8 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller, ignore_error
 from kvorum._io.pump import Pump
-from kvorum._operations import as_int64
-from kvorum._types import Event, Item, ScanResult
+from kvorum._operations import as_int64, as_seconds
+from kvorum._types import Duration, Event, Item, ScanResult
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
 
@@ -70,7 +70,7 @@ class Watch:
         caller: Caller,
         wanted: WatchCreate,
         from_revision: int | Places = 0,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         self._caller = caller
         self._connections = caller.connections
@@ -151,7 +151,7 @@ class Watch:
             )
         return self._reader, self._pump
 
-    async def _revisions(self, timeout: float | None) -> dict[int, int]:
+    async def _revisions(self, timeout: Duration | None) -> dict[int, int]:
         """Return the current revision of each watched Raft group, read linearizably."""
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
@@ -196,7 +196,7 @@ class Watch:
                 raise StopAsyncIteration
         return event
 
-    async def next(self, timeout: float | None = None) -> Event | None:
+    async def next(self, timeout: Duration | None = None) -> Event | None:
         """Return the next event, waiting at most `timeout` seconds.
 
         Args:
@@ -221,13 +221,13 @@ class Watch:
             event = self._read()
         return event
 
-    async def _take_within(self, timeout: float | None, count: int) -> bool:
+    async def _take_within(self, timeout: Duration | None, count: int) -> bool:
         """Wait at most `timeout` seconds for watch events, and return whether any arrived. Make up
         to `count` events available to the `_read` method. Raise `ClientClosed` if the watch is
         closed.
         """
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
                 if not await self._take(count):
                     raise ClientClosed("the watch is closed; create a new one")
         except TimeoutError as late:
@@ -416,7 +416,7 @@ class BlockingWatch(BlockingContext[Watch]):
                 raise StopIteration
         return event
 
-    def next(self, timeout: float | None = None) -> Event | None:
+    def next(self, timeout: Duration | None = None) -> Event | None:
         """Return the next event, waiting at most `timeout` seconds.
 
         Args:

@@ -27,7 +27,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, while_held
 from kvorum._recipes.mirror import Mirror, mirrored, until_deleted
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
-from kvorum._types import Bytes
+from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch
 
 PARTIES_MAX = 64
@@ -57,7 +57,7 @@ class Barrier:
         return f"<Barrier {self._name!r}>"
 
     async def close(
-        self, *, lease: SupportsIndex | None = None, timeout: float | None = None
+        self, *, lease: SupportsIndex | None = None, timeout: Duration | None = None
     ) -> None:
         """Close the barrier until `open` is called.
 
@@ -76,7 +76,7 @@ class Barrier:
         """
         await self._client.put(self._key, b"", lease=lease, timeout=timeout)
 
-    async def open(self, *, timeout: float | None = None) -> None:
+    async def open(self, *, timeout: Duration | None = None) -> None:
         """Open the barrier and release all waiters. Idempotent.
 
         Args:
@@ -90,7 +90,7 @@ class Barrier:
         """
         await self._client.delete(self._key, timeout=timeout)
 
-    async def wait(self, *, timeout: float | None = None) -> None:
+    async def wait(self, *, timeout: Duration | None = None) -> None:
         """Wait until the barrier is open.
 
         Args:
@@ -139,8 +139,8 @@ class DoubleBarrier:
         name: Bytes,
         *,
         parties: int,
-        ttl: float,
-        timeout: float | None,
+        ttl: Duration,
+        timeout: Duration | None,
         cancel_on_loss: bool,
     ) -> None:
         if not 1 <= parties <= PARTIES_MAX:

@@ -18,7 +18,7 @@ from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Optimistic
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import wait_timeout
-from kvorum._types import Bytes
+from kvorum._types import Bytes, Duration
 
 CounterMode: TypeAlias = Literal["atomic", "optimistic", "pessimistic", "striped"]
 
@@ -58,7 +58,7 @@ class Counter:
         self._minimum, self._maximum = minimum, maximum
         self._stripes = [b"%s/stripe/%02d" % (key, stripe) for stripe in range(STRIPES)]
 
-    async def add(self, by: int = 1, *, timeout: float | None = None) -> None:
+    async def add(self, by: int = 1, *, timeout: Duration | None = None) -> None:
         """Add to the counter. Concurrent additions are never lost.
 
         Args:
@@ -117,7 +117,7 @@ class Counter:
         finally:
             await self._lock.release()
 
-    async def _update(self, by: int, timeout: float | None) -> None:
+    async def _update(self, by: int, timeout: Duration | None) -> None:
         """Add `by` to the counter: read its value, compute the sum in the client, and write the sum
         with compare-and-set.
         """
@@ -127,7 +127,7 @@ class Counter:
             lambda old: self._encode(_number(self._name, old) + by), timeout=timeout
         )
 
-    async def get(self, *, timeout: float | None = None) -> int:
+    async def get(self, *, timeout: Duration | None = None) -> int:
         """Read the counter.
 
         Args:
@@ -150,7 +150,7 @@ class Counter:
         stripes = self._client.scan(first, end, timeout=timeout)
         return sum([_number(item.key, item.value) async for item in stripes])
 
-    async def set(self, number: int, *, timeout: float | None = None) -> None:
+    async def set(self, number: int, *, timeout: Duration | None = None) -> None:
         """Set the counter, replacing its current value.
 
         Args:

@@ -26,7 +26,7 @@ from kvorum._recipes.contender import participant
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._recipes.wait_queue import WaitQueue
-from kvorum._types import Bytes, Participant
+from kvorum._types import Bytes, Duration, Participant
 
 
 class Leadership(Lock):
@@ -36,7 +36,7 @@ class Leadership(Lock):
     and `LockLost` have the same meaning. Leaving the block resigns.
     """
 
-    async def proclaim(self, value: Bytes, *, timeout: float | None = None) -> None:
+    async def proclaim(self, value: Bytes, *, timeout: Duration | None = None) -> None:
         """Publish a new value for the leader, without a new election.
 
         Args:
@@ -109,7 +109,7 @@ class Election:
         queue = WaitQueue(self._client, self._prefix, [self._prefix])
         return self._options(queue, f"the leadership of {self._name!r}", owner=value)
 
-    async def leader(self, *, timeout: float | None = None) -> Participant | None:
+    async def leader(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the current leader.
 
         Args:

@@ -26,7 +26,7 @@ from kvorum._recipes.client import Hold, RecipeClient
 from kvorum._recipes.contender import Contender
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
-from kvorum._types import Bytes, Participant
+from kvorum._types import Bytes, Duration, Participant
 
 
 class Lock:
@@ -54,8 +54,8 @@ class Lock:
         queue: WaitQueue,
         name: str,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         cancel_on_loss: bool = False,
         owner: Bytes = "",
         reentrant: bool = False,
@@ -105,7 +105,7 @@ class Lock:
         """An event that is set when the lock is lost, and cleared when it is acquired again."""
         return self._guard.lost
 
-    async def holder(self, *, timeout: float | None = None) -> Participant | None:
+    async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
         """Return the current holder, which may be the caller.
 
         Args:

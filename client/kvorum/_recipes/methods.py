@@ -1,13 +1,19 @@
 """The methods of `AsyncClient` that create locks, elections, queues and other recipes."""
 
-from functools import cached_property, partial
+import warnings
+from collections.abc import Awaitable, Callable
+from functools import cached_property, partial, update_wrapper
+from typing import TypeVar, cast
 
+from kvorum._blocking import Blocking, blocking
+from kvorum._io.loop_thread import is_for_thread
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease import Lease
 from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
-from kvorum._recipes.election import Election, Leadership
+from kvorum._recipes.election import BlockingLeadership, Election, Leadership
+from kvorum._recipes.leader_job import run_while_leading
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
@@ -16,7 +22,9 @@ from kvorum._recipes.read_write_lock import ReadWriteLock
 from kvorum._recipes.semaphore import Semaphore
 from kvorum._recipes.view import View
 from kvorum._recipes.wait_queue import WaitQueue
-from kvorum._types import Bytes, Item
+from kvorum._types import Bytes, Duration, Item
+
+T = TypeVar("T")
 
 
 class RecipeMethods(KeyValue):
@@ -32,7 +40,7 @@ class RecipeMethods(KeyValue):
         function: Change,
         *,
         attempts_max: int = ATTEMPTS_MAX,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Item | None:
         """Apply a function to a key's value, retrying if another client writes concurrently.
 
@@ -115,18 +123,24 @@ class RecipeMethods(KeyValue):
 
     def view(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        key: Bytes | None = None,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> View:
-        """Create an in-memory copy of a range that is kept up to date.
+        """Create an in-memory copy of a key or a range that is kept up to date.
 
         Use it for data that is read often, changes rarely and fits in memory, such as
         configuration.
 
         Args:
+            first: The same as `start`. Without `end` it causes a warning, because it is easily
+                mistaken for `key`.
+            key: A single key to copy, instead of a range.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
@@ -142,9 +156,20 @@ class RecipeMethods(KeyValue):
                 assert config["config/color"].value == b"red"
                 assert list(config) == [b"config/color"]
         """
-        return View(self._recipes, start, end, prefix, timeout)
+        if first is not None:
+            if start is not None:
+                raise TypeError("view() got multiple values for argument 'start'")
+            if end is None:
+                warnings.warn(
+                    "view(KEY) copies every key from KEY on; pass key= for one key, prefix= for "
+                    "the keys below it, or start= if that is intended",
+                    stacklevel=2,
+                )
+            start = first
+        watch = partial(self._recipes.watch, key, start=start, end=end, prefix=prefix)
+        return View(watch, self._caller, timeout)
 
-    def lease(self, ttl: float = 10.0, *, cancel_on_loss: bool = False) -> Lease:
+    def lease(self, ttl: Duration = 10.0, *, cancel_on_loss: bool = False) -> Lease:
         """Create a lease that is renewed automatically during an `async with` block.
 
         Its keys are deleted when the block ends, or at most `ttl` seconds after the process dies.
@@ -173,8 +198,8 @@ class RecipeMethods(KeyValue):
         self,
         name: Bytes,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         reentrant: bool = False,
         cancel_on_loss: bool = False,
         owner: Bytes = "",
@@ -217,8 +242,8 @@ class RecipeMethods(KeyValue):
         self,
         name: Bytes,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         cancel_on_loss: bool = False,
         owner: Bytes = "",
     ) -> ReadWriteLock:
@@ -261,8 +286,8 @@ class RecipeMethods(KeyValue):
         name: Bytes,
         *,
         permits: int,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         cancel_on_loss: bool = False,
         owner: Bytes = "",
     ) -> Semaphore:
@@ -305,8 +330,8 @@ class RecipeMethods(KeyValue):
         self,
         name: Bytes,
         *,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         cancel_on_loss: bool = False,
     ) -> Election:
         """Create a leader election.
@@ -334,7 +359,44 @@ class RecipeMethods(KeyValue):
         )
         return Election(self._recipes, name, options)
 
-    def queue(self, name: Bytes, *, ttl: float = 10.0, cancel_on_loss: bool = False) -> Queue:
+    async def run_as_leader(
+        self,
+        name: Bytes,
+        function: Callable[[Leadership], Awaitable[T]],
+        *,
+        ttl: Duration = 10.0,
+        value: Bytes = "",
+    ) -> T:
+        """Wait to win the election `name`, and run `function` while this client is the leader.
+
+        If the leadership is lost, the function is cancelled, and it is called again once the client
+        has won again. The same happens if the function raises `Unavailable`, `DeadlineExceeded` or
+        `UnknownOutcome`. Any other exception ends the call. In all cases the client resigns first.
+
+        A thread cannot be cancelled. With the blocking `Client`, the function runs in the calling
+        thread, and must return when `leadership.lost` is set.
+
+        Args:
+            name: The name of the election.
+            function: Receives the `Leadership`, whose `token` is the fencing token.
+            ttl: The number of seconds after which the next candidate replaces a crashed leader.
+            value: Identifies this client to observers of the election.
+
+        Returns:
+            The result of the first run of `function` that ends while the client still leads.
+
+        Example::
+
+            async def report(leadership):
+                await kv.put("report", f"written under token {leadership.token}")
+                return "done"
+
+            assert await kv.run_as_leader("reporter", report) == "done"
+        """
+        election = self.election(name, ttl=ttl, cancel_on_loss=not is_for_thread())
+        return await run_while_leading(election, value, function)
+
+    def queue(self, name: Bytes, *, ttl: Duration = 10.0, cancel_on_loss: bool = False) -> Queue:
         """Create a job queue with at-least-once delivery.
 
         Args:
@@ -358,7 +420,7 @@ class RecipeMethods(KeyValue):
         """
         return Queue(self._recipes, name, ttl, cancel_on_loss)
 
-    def party(self, name: Bytes, *, ttl: float = 10.0) -> Party:
+    def party(self, name: Bytes, *, ttl: Duration = 10.0) -> Party:
         """Create a party: a group of live clients that all clients can list.
 
         Args:
@@ -404,8 +466,8 @@ class RecipeMethods(KeyValue):
         name: Bytes,
         *,
         parties: int,
-        ttl: float = 10.0,
-        timeout: float | None = None,
+        ttl: Duration = 10.0,
+        timeout: Duration | None = None,
         cancel_on_loss: bool = False,
     ) -> DoubleBarrier:
         """Create a barrier at which `parties` clients wait for each other before and after a block.
@@ -442,3 +504,27 @@ class RecipeMethods(KeyValue):
             timeout=timeout,
             cancel_on_loss=cancel_on_loss,
         )
+
+
+_run_as_leader = blocking(RecipeMethods.run_as_leader)
+
+
+def blocking_run_as_leader(
+    self: Blocking[RecipeMethods],
+    name: Bytes,
+    function: Callable[[BlockingLeadership], T],
+    *,
+    ttl: Duration = 10.0,
+    value: Bytes = "",
+) -> T:
+    """Run the synchronous `function` while this client is the leader of the election `name`."""
+
+    def with_twin(leadership: Leadership) -> T:
+        return function(BlockingLeadership(leadership, self._thread))
+
+    # `_blocking` runs the function in the caller's thread and makes it awaitable.
+    awaitable = cast("Callable[[Leadership], Awaitable[T]]", with_twin)
+    return _run_as_leader(self, name, awaitable, ttl=ttl, value=value)
+
+
+update_wrapper(blocking_run_as_leader, RecipeMethods.run_as_leader)

@@ -16,7 +16,7 @@ from kvorum._errors import Compacted, DeadlineExceeded, Unavailable
 from kvorum._kv.watch import Watch
 from kvorum._operations import RecipeKey, prefix_end
 from kvorum._recipes.client import RecipeClient
-from kvorum._types import ScanResult
+from kvorum._types import Duration, ScanResult
 from kvorum_proto.command_pb2 import Query
 
 PAUSE_SECONDS = 0.05
@@ -31,7 +31,7 @@ class Mirror(dict[bytes, bytes]):
 
 
 async def read_state(
-    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: float | None = None
+    client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: Duration | None = None
 ) -> Mirror:
     """Read a snapshot of the keys under `prefix`. A `limit` of 0 reads all keys."""
     while True:
@@ -40,7 +40,7 @@ async def read_state(
 
 
 async def _read(
-    client: RecipeClient, prefix: RecipeKey, limit: int, timeout: float | None
+    client: RecipeClient, prefix: RecipeKey, limit: int, timeout: Duration | None
 ) -> Mirror:
     caller = client.caller
     mirror = Mirror()

@@ -21,7 +21,8 @@ from kvorum._io.loop_thread import current_owner
 from kvorum._kv.key_value import exchange, is_unchanged
 from kvorum._operations import as_bytes, as_key
 from kvorum._recipes.client import RecipeClient, Turn
-from kvorum._types import Bytes, Item
+from kvorum._types import Bytes, Duration, Item
+from kvorum_proto.command_pb2 import Put
 
 ATTEMPTS_MAX = 100
 
@@ -62,7 +63,7 @@ class Optimistic:
         """The number of attempts that failed because another client had written the key."""
         return self._conflicts
 
-    async def update(self, function: Change, *, timeout: float | None = None) -> Item | None:
+    async def update(self, function: Change, *, timeout: Duration | None = None) -> Item | None:
         """Replace the key's value with `function(value)`, and retry if another client writes the
         key concurrently. This works like `AsyncClient.update`.
 
@@ -147,9 +148,8 @@ class Optimistic:
         condition, timeout = is_unchanged(self._key, item), self._remaining(deadline)
         self._attempts += 1
         try:
-            revision = await exchange(
-                self._client.caller, self._key, value, condition, timeout, keep_lease=bool(lease)
-            )
+            put = Put(key=self._key, value=value, ignore_lease=bool(lease))
+            revision, _ = await exchange(self._client.caller, put, condition, timeout)
         except Conflict:
             self._conflicts += 1
             raise

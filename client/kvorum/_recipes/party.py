@@ -25,7 +25,7 @@ from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant
 from kvorum._recipes.mirror import Mirror, mirrored, read_state
-from kvorum._types import Bytes, Participant
+from kvorum._types import Bytes, Duration, Participant
 
 RETRY_SHARE = 0.1
 """The delay after a failed attempt to rejoin, as a fraction of the TTL."""
@@ -126,7 +126,7 @@ class Party:
         assert await party.members() == ()
     """
 
-    def __init__(self, client: RecipeClient, name: Bytes, ttl: float) -> None:
+    def __init__(self, client: RecipeClient, name: Bytes, ttl: Duration) -> None:
         self._client = client
         self._name = name
         self._prefix = client.prefix_of("party", name)
@@ -153,7 +153,7 @@ class Party:
         """
         return Presence(self._client, self._prefix, as_bytes(value, "value"), self._ttl_ms)
 
-    async def members(self, *, timeout: float | None = None) -> tuple[Participant, ...]:
+    async def members(self, *, timeout: Duration | None = None) -> tuple[Participant, ...]:
         """List the current members of this `Party` (a group of live clients).
 
         Args:

@@ -48,7 +48,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, while_held
 from kvorum._recipes.mirror import mirrored, until_deleted
 from kvorum._recipes.wait_timeout import Begin, wait_timeout
-from kvorum._types import Bytes, Item
+from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import CommandBatch, TxnResult
 
 FOLLOWERS = 8
@@ -127,7 +127,7 @@ class Job:
     """
 
     def __init__(
-        self, queue: "Queue", name: str, *, timeout: float | None, cancel_on_loss: bool
+        self, queue: "Queue", name: str, *, timeout: Duration | None, cancel_on_loss: bool
     ) -> None:
         self._queue = queue
         self._name = name
@@ -235,7 +235,9 @@ class Queue:
         assert await mail.size() == 2
     """
 
-    def __init__(self, client: RecipeClient, name: Bytes, ttl: float, cancel_on_loss: bool) -> None:
+    def __init__(
+        self, client: RecipeClient, name: Bytes, ttl: Duration, cancel_on_loss: bool
+    ) -> None:
         self._client = client
         self._name = name
         self._keys = Keys(client.prefix_of("queue", name))
@@ -246,7 +248,7 @@ class Queue:
     def __repr__(self) -> str:
         return f"<Queue {self._name!r}>"
 
-    async def put(self, value: Bytes, *, timeout: float | None = None) -> int:
+    async def put(self, value: Bytes, *, timeout: Duration | None = None) -> int:
         """Append a job to the queue.
 
         Args:
@@ -266,7 +268,9 @@ class Queue:
         (identity,) = await self.put_many([value], timeout=timeout)
         return identity
 
-    async def put_many(self, values: Iterable[Bytes], *, timeout: float | None = None) -> list[int]:
+    async def put_many(
+        self, values: Iterable[Bytes], *, timeout: Duration | None = None
+    ) -> list[int]:
         """Append many jobs concurrently, each in a separate write.
 
         The jobs keep the order of `values` unless the leader fails during the call. Errors are
@@ -301,7 +305,7 @@ class Queue:
 
         return [answer.revision for answer in await caller.finish_each(start, contents)]
 
-    def take(self, *, timeout: float | None = None) -> Job:
+    def take(self, *, timeout: Duration | None = None) -> Job:
         """Return a context manager that waits for the next job and claims it on entry.
 
         Args:
@@ -322,7 +326,7 @@ class Queue:
         """
         return Job(self, repr(self._name), timeout=timeout, cancel_on_loss=self._cancel_on_loss)
 
-    async def size(self, *, timeout: float | None = None) -> int:
+    async def size(self, *, timeout: Duration | None = None) -> int:
         """Count the jobs in the queue that are not finished yet.
 
         Args:

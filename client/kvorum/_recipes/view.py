@@ -5,7 +5,16 @@ until the reload is complete, and then switches atomically.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    ItemsView,
+    Iterator,
+    KeysView,
+    Mapping,
+    ValuesView,
+)
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -21,11 +30,11 @@ from kvorum._errors import (
     Unauthenticated,
     Unavailable,
 )
+from kvorum._io.caller import Caller
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
 from kvorum._operations import as_bytes
-from kvorum._recipes.client import RecipeClient
-from kvorum._types import Bytes, Event, Item
+from kvorum._types import Bytes, Duration, Event, Item
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.001, 0.050
 """The bounds of the delay between polls of a replica that has not reached a revision."""
@@ -45,16 +54,11 @@ class View(Mapping[bytes, Item]):
     """
 
     def __init__(
-        self,
-        client: RecipeClient,
-        start: Bytes | None,
-        end: Bytes | None,
-        prefix: Bytes | None,
-        timeout: float | None,
+        self, watch: Callable[..., Watch], caller: Caller, timeout: Duration | None
     ) -> None:
-        self._client = client
-        self._range = (start, end, prefix)
-        self._timeout = client.caller.seconds(timeout)
+        self._caller = caller
+        self._timeout = caller.seconds(timeout)
+        self._make_watch = partial(watch, timeout=self._timeout)
         self._watch = self._make_watch()
         self._items: dict[bytes, Item] = {}
         self._reentry = ReentryCheck("the view is already in use; create one for each 'async with'")
@@ -65,10 +69,6 @@ class View(Mapping[bytes, Item]):
         self._changes = 0
         self._reloads = 0
         self._waiting: list[asyncio.Future[None]] = []
-
-    def _make_watch(self) -> Watch:
-        start, end, prefix = self._range
-        return self._client.watch(start=start, end=end, prefix=prefix, timeout=self._timeout)
 
     # --- Lifecycle ---
 
@@ -182,7 +182,9 @@ class View(Mapping[bytes, Item]):
 
     # --- Waiting ---
 
-    async def wait_for(self, revision: int | None = None, *, timeout: float | None = None) -> None:
+    async def wait_for(
+        self, revision: int | None = None, *, timeout: Duration | None = None
+    ) -> None:
         """Wait until the view includes all changes up to a revision.
 
         Args:
@@ -202,7 +204,7 @@ class View(Mapping[bytes, Item]):
                 await config.wait_for()
                 assert config["config/color"].value == b"red"
         """
-        seconds = self._timeout if timeout is None else self._client.caller.seconds(timeout)
+        seconds = self._timeout if timeout is None else self._caller.seconds(timeout)
         try:
             async with asyncio.timeout(seconds):
                 await self._reach(revision, seconds)

@@ -17,7 +17,7 @@ from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import Contender, contend, participant, while_held
 from kvorum._recipes.mirror import read_state, until_deleted
 from kvorum._recipes.wait_timeout import Begin
-from kvorum._types import Participant, ScanResult
+from kvorum._types import Duration, Participant, ScanResult
 from kvorum_proto.command_pb2 import Query, Range, RangeResult
 
 
@@ -68,7 +68,7 @@ class WaitQueue:
             if contender.is_held:
                 return contender
 
-    async def head(self, timeout: float | None) -> Participant | None:
+    async def head(self, timeout: Duration | None) -> Participant | None:
         """Return the first client in the wait queue, which holds the lock; None if it is empty."""
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)

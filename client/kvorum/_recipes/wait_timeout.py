@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 
 from kvorum._errors import KvorumError
 from kvorum._operations import as_timeout
+from kvorum._types import Duration
 
 Begin = Callable[[], None]
 """Starts the timeout. Only the first call has an effect."""
@@ -17,7 +18,7 @@ Begin = Callable[[], None]
 
 @asynccontextmanager
 async def wait_timeout(
-    timeout: float | None, error: type[KvorumError], message: str
+    timeout: Duration | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
     """Apply a timeout to an `async with` block that waits for a lock or similar object.
 
@@ -38,4 +39,4 @@ async def wait_timeout(
     except TimeoutError:
         if not limit.expired():
             raise
-        raise error(f"the wait timed out: {message} for {timeout:g} s") from None
+        raise error(f"the wait timed out: {message} for {seconds:g} s") from None

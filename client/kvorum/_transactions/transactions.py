@@ -50,7 +50,7 @@ from kvorum._transactions.parts import Parts, Scanned, Write, written_item
 from kvorum._transactions.retries import Retries
 from kvorum._transactions.round import new_identity, send_last_message, send_round
 from kvorum._transactions.three_phases import ThreePhaseCoordinator
-from kvorum._types import Bytes, Item, ScanResult, TransactionInfo
+from kvorum._types import Bytes, Duration, Item, ScanResult, TransactionInfo
 from kvorum_proto.command_pb2 import (
     ABORTED,
     COMMITTED,
@@ -448,7 +448,7 @@ class TransactionMethods(KeyValue):
     """Transaction methods of `AsyncClient`."""
 
     def transaction(
-        self, *, protocol: Protocol = "2pc", timeout: float | None = None
+        self, *, protocol: Protocol = "2pc", timeout: Duration | None = None
     ) -> Transaction:
         """Create a serializable transaction over keys in any partitions.
 
@@ -489,7 +489,7 @@ class TransactionMethods(KeyValue):
         *,
         protocol: Protocol = "2pc",
         attempts_max: int = ATTEMPTS_MAX,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> T:
         """Run a function in a transaction, and retry it after conflicts.
 
@@ -556,7 +556,7 @@ class TransactionMethods(KeyValue):
                     raise
 
     async def transaction_outcome(
-        self, transaction: str, *, timeout: float | None = None
+        self, transaction: str, *, timeout: Duration | None = None
     ) -> Outcome:
         """Look up the outcome of a transaction, for example after `UnknownOutcome`.
 
@@ -586,7 +586,7 @@ class TransactionMethods(KeyValue):
         call = self._caller.start_idempotent(route, batch, RECOVERED, timeout)
         return _OUTCOMES[await self._caller.finish(call)]
 
-    async def transactions(self, *, timeout: float | None = None) -> tuple[TransactionInfo, ...]:
+    async def transactions(self, *, timeout: Duration | None = None) -> tuple[TransactionInfo, ...]:
         """List the transactions that have not finished in every partition.
 
         The groups are queried concurrently, so a transaction that finishes during the call may
@@ -631,7 +631,7 @@ def blocking_run_transaction(
     *,
     protocol: Protocol = "2pc",
     attempts_max: int = ATTEMPTS_MAX,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
 ) -> T:
     """Run the synchronous `function` in a transaction, and retry it after conflicts. This is the
     blocking version of `run_transaction`; `function` receives a `BlockingTransaction`.

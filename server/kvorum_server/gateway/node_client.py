@@ -12,7 +12,7 @@ from kvorum._io.caller import Caller, Pending
 from kvorum._io.channel import Dial, Dialled, Stream
 from kvorum._io.environment import Environment
 from kvorum._io.login import LoggedIn
-from kvorum._types import Bytes
+from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.origin import ORIGIN
@@ -31,7 +31,7 @@ class ForwardingCaller(Caller):
         route: Route,
         batch: CommandBatch,
         decoder: Decoder[T],
-        timeout: float | None,
+        timeout: Duration | None,
         *,
         idempotent: bool,
         urgent: bool = False,
@@ -41,7 +41,7 @@ class ForwardingCaller(Caller):
         return super()._start(route, batch, decoder, timeout, idempotent=idempotent, urgent=urgent)
 
     def start_query(
-        self, route: Route, query: Query, decoder: Decoder[T], timeout: float | None
+        self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
         """Queue `query`, tagged with the address of the client that the current task serves."""
         query.origin = ORIGIN.get()

@@ -10,7 +10,7 @@ import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from typing import Any, Self, get_args
+from typing import Any, Self, get_args, get_origin
 
 import pytest
 
@@ -155,6 +155,7 @@ def twins(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
     found: list[tuple[type, type]] = []
     for twin in kind.__subclasses__():
         (original,) = get_args(twin.__orig_bases__[0])
+        original = get_origin(original) or original
         if inspect.isclass(original) and twin not in (Client, BlockingEvent):
             found.append((twin, original))
         found += twins(twin)

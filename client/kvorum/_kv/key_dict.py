@@ -1,0 +1,38 @@
+"""The result of methods that handle many keys."""
+
+from typing import Any, TypeVar, overload
+
+from kvorum._types import Bytes
+
+V = TypeVar("V")
+D = TypeVar("D")
+
+
+class KeyDict(dict[bytes, V]):
+    """A dict with `bytes` keys that can also be looked up as `str`, as everywhere in this library.
+
+    Returned by `AsyncClient.get_many` and `AsyncClient.put_many`; do not construct it directly.
+    """
+
+    def __getitem__(self, key: Bytes) -> V:
+        return super().__getitem__(_encoded(key))
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(_encoded(key))
+
+    @overload
+    def get(self, key: Bytes, default: None = None, /) -> V | None: ...
+    @overload
+    def get(self, key: Bytes, default: V | D, /) -> V | D: ...
+    def get(self, key: Bytes, default: Any = None, /) -> Any:
+        """Return the value for `key`, or `default` if the dict does not have that key.
+
+        Example::
+
+            assert (await kv.get_many(["a"])).get("b") is None
+        """
+        return super().get(_encoded(key), default)
+
+
+def _encoded(key: Any) -> Any:
+    return key.encode() if isinstance(key, str) else key

@@ -1,0 +1,269 @@
+"""The key-value methods of a client, with values that a codec converts."""
+
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import Generic, Literal, SupportsIndex, TypeVar
+
+from kvorum._blocking import Blocking, blocking, iterating, plain
+from kvorum._core.scan import Paged
+from kvorum._kv.watch import Places
+from kvorum._operations import as_key
+from kvorum._recipes.methods import RecipeMethods
+from kvorum._recipes.optimistic import ATTEMPTS_MAX
+from kvorum._typed.values import Codec, TypedItem, typed_item
+from kvorum._typed.view import BlockingTypedView, TypedView
+from kvorum._typed.watch import BlockingTypedWatch, TypedWatch
+from kvorum._types import Bytes, Duration, Item, PutResult, decode_value
+
+T = TypeVar("T")
+
+
+class TypedClient(Generic[T]):
+    """Reads and writes application objects instead of bytes, converting them with a `Codec`.
+
+    Created by `AsyncClient.typed`; do not construct it directly. It shares that client's
+    connections and needs no closing. Each method has the arguments and errors of the `AsyncClient`
+    method of the same name. For other operations, such as `delete`, use the client itself.
+    """
+
+    def __init__(self, client: RecipeMethods, codec: Codec[T]) -> None:
+        if not isinstance(codec, Codec):
+            raise TypeError(
+                f"typed() needs kvorum.JSON, kvorum.TEXT or a Codec(encode, decode), not {codec!r}"
+            )
+        self._client = client
+        self._codec = codec
+
+    async def get(
+        self,
+        key: Bytes,
+        *,
+        revision: int = 0,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> TypedItem[T] | None:
+        """Read one key, like `AsyncClient.get`.
+
+        Returns:
+            The item, or None if the key is absent. Reading its `value` may raise `DecodeError`.
+
+        Example::
+
+            await kv.put("limits", '{"users": 5}')
+            assert (await kv.typed(JSON).get("limits")).value == {"users": 5}
+        """
+        item = await self._client.get(
+            key, revision=revision, max_staleness=max_staleness, timeout=timeout
+        )
+        return typed_item(item, self._codec)
+
+    async def put(
+        self,
+        key: Bytes,
+        value: T,
+        *,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> PutResult:
+        """Encode `value` and store it under `key`, like `AsyncClient.put`.
+
+        Returns:
+            The revision of the write.
+
+        Example::
+
+            await kv.typed(JSON).put("limits", {"users": 5})
+            assert (await kv.get("limits")).text == '{"users":5}'
+        """
+        encoded = self._codec.encode(value)
+        return await self._client.put(key, encoded, lease=lease, ttl=ttl, timeout=timeout)
+
+    async def compare_and_set(
+        self,
+        key: Bytes,
+        value: T,
+        *,
+        expected: TypedItem[T] | Item | None,
+        lease: SupportsIndex | None = None,
+        ttl: Duration | None = None,
+        keep_ttl: bool | None = None,
+        timeout: Duration | None = None,
+    ) -> PutResult:
+        """Store `value` only if `key` is unchanged since it was read as the item `expected`, or is
+        absent if `expected` is None. The other arguments are as in `AsyncClient.compare_and_set`.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            Conflict: The key is not in the expected state.
+
+        Example::
+
+            sizes = kv.typed(JSON)
+            await sizes.compare_and_set("size", 1, expected=None)
+            await sizes.compare_and_set("size", 2, expected=await sizes.get("size"))
+        """
+        if not isinstance(expected, TypedItem | Item | None):
+            # Equal objects can have different encodings, so a comparison by value is unreliable.
+            raise TypeError(
+                f"expected must be the item that get() returned, or None, not {expected!r}"
+            )
+        return await self._client.compare_and_set(
+            key,
+            self._codec.encode(value),
+            expected=expected.raw if isinstance(expected, TypedItem) else expected,
+            lease=lease,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            timeout=timeout,
+        )
+
+    async def update(
+        self,
+        key: Bytes,
+        function: Callable[[T | None], T | Awaitable[T | None] | None],
+        *,
+        attempts_max: int = ATTEMPTS_MAX,
+        timeout: Duration | None = None,
+    ) -> TypedItem[T] | None:
+        """Apply `function` to the decoded value of `key`, retrying if another client writes
+        concurrently. As in `AsyncClient.update`, the function receives None for an absent key, and
+        returns None to leave the key unchanged.
+
+        Returns:
+            The item after the update, or None if the key is still absent.
+
+        Raises:
+            DecodeError: The stored value does not decode. Nothing was changed.
+
+        Example::
+
+            item = await kv.typed(JSON).update("hosts", lambda hosts: [*(hosts or []), "db1"])
+            assert item.value == ["db1"]
+        """
+        codec, name = self._codec, as_key(key)
+
+        async def change(old: bytes | None) -> Bytes | None:
+            result = function(None if old is None else decode_value(name, old, codec.decode))
+            new = await result if inspect.isawaitable(result) else result
+            return None if new is None else codec.encode(new)
+
+        item = await self._client.update(key, change, attempts_max=attempts_max, timeout=timeout)
+        return typed_item(item, codec)
+
+    def scan(
+        self,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        limit: int = 0,
+        reverse: bool = False,
+        revision: int = 0,
+        max_staleness: Duration | None = None,
+        page_size: int = 1000,
+        timeout: Duration | None = None,
+    ) -> AsyncIterator[TypedItem[T]]:
+        """Iterate over the items of a range in key order, like `AsyncClient.scan`.
+
+        Example::
+
+            await kv.put_many({"age/ada": "36", "age/grace": "85"})
+            assert [item.value async for item in kv.typed(JSON).scan(prefix="age/")] == [36, 85]
+        """
+        items = self._client.scan(
+            start,
+            end,
+            prefix=prefix,
+            limit=limit,
+            reverse=reverse,
+            revision=revision,
+            max_staleness=max_staleness,
+            page_size=page_size,
+            timeout=timeout,
+        )
+
+        async def pages() -> AsyncIterator[Iterable[TypedItem[T]]]:
+            assert isinstance(items, Paged)
+            async for page in items.pages:
+                yield [TypedItem(item, self._codec) for item in page]
+
+        return Paged(pages())
+
+    def watch(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        from_revision: int | Places = 0,
+        previous: bool = False,
+        only: Literal["put", "delete"] | None = None,
+        timeout: Duration | None = None,
+    ) -> TypedWatch[T]:
+        """Watch a key or a range for changes, like `AsyncClient.watch`.
+
+        Returns:
+            A `TypedWatch` to enter with `async with` and iterate over.
+
+        Example::
+
+            async with kv.typed(JSON).watch(prefix="config/") as watch:
+                await kv.put("config/size", "3")
+                async for event in watch:
+                    assert event.value == 3
+                    break
+        """
+        watch = self._client.watch(
+            key,
+            prefix=prefix,
+            start=start,
+            end=end,
+            from_revision=from_revision,
+            previous=previous,
+            only=only,
+            timeout=timeout,
+        )
+        return TypedWatch(watch, self._codec)
+
+    def view(
+        self,
+        key: Bytes | None = None,
+        *,
+        prefix: Bytes | None = None,
+        start: Bytes | None = None,
+        end: Bytes | None = None,
+        timeout: Duration | None = None,
+    ) -> TypedView[T]:
+        """Create an in-memory copy of one `key` or of a range that is kept up to date, like
+        `AsyncClient.view`.
+
+        Returns:
+            A `TypedView` to enter with `async with`.
+
+        Example::
+
+            await kv.put("config/size", "3")
+            async with kv.typed(JSON).view(prefix="config/") as config:
+                assert config["config/size"].value == 3
+        """
+        view = self._client.view(key=key, prefix=prefix, start=start, end=end, timeout=timeout)
+        return TypedView(view, self._codec)
+
+
+class BlockingTypedClient(Blocking[TypedClient[T]]):
+    """Blocking version of `TypedClient`, with the same methods.
+
+    Created by `Client.typed`; do not construct it directly.
+    """
+
+    get = blocking(TypedClient[T].get)
+    put = blocking(TypedClient[T].put)
+    compare_and_set = blocking(TypedClient[T].compare_and_set)
+    update = blocking(TypedClient[T].update)
+    scan = iterating(TypedClient[T].scan)
+    watch = plain(TypedClient[T].watch, BlockingTypedWatch)
+    view = plain(TypedClient[T].view, BlockingTypedView)

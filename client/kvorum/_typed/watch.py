@@ -1,0 +1,136 @@
+"""A watch whose events have decoded values."""
+
+from collections.abc import AsyncIterator, Iterator
+from types import TracebackType
+from typing import Generic, Self, TypeVar
+
+from kvorum._blocking import BlockingContext, attribute, releasing
+from kvorum._io.loop_thread import LoopThread
+from kvorum._kv.watch import BlockingWatch, Watch
+from kvorum._typed.values import Codec, TypedEvent
+from kvorum._types import Duration
+
+T = TypeVar("T")
+
+
+class TypedWatch(Generic[T]):
+    """A `Watch` that delivers each change as a `TypedEvent`, whose value is decoded by a codec.
+
+    Created by `TypedClient.watch`; do not construct it directly.
+    """
+
+    def __init__(self, watch: Watch, codec: Codec[T]) -> None:
+        self._watch = watch
+        self._codec = codec
+
+    async def __aenter__(self) -> Self:
+        await self._watch.__aenter__()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> TypedEvent[T]:
+        return TypedEvent(await anext(self._watch), self._codec)
+
+    async def close(self) -> None:
+        """Close the watch and end any iteration over it. Idempotent.
+
+        Example::
+
+            await kv.typed(JSON).watch("config").close()
+        """
+        await self._watch.close()
+
+    async def next(self, timeout: Duration | None = None) -> TypedEvent[T] | None:
+        """Return the next event, or None if none arrives in time.
+
+        Args:
+            timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
+
+        Example::
+
+            async with kv.typed(JSON).watch("size") as watch:
+                await kv.put("size", "3")
+                assert (await watch.next(timeout=10)).value == 3
+        """
+        event = await self._watch.next(timeout)
+        return None if event is None else TypedEvent(event, self._codec)
+
+    async def present(self) -> AsyncIterator[TypedEvent[T]]:
+        """Iterate over the keys that exist when the watch starts, as `"put"` events in key order.
+
+        Example::
+
+            await kv.put("size", "3")
+            async with kv.typed(JSON).watch("size") as watch:
+                assert [event.value async for event in watch.present()] == [3]
+        """
+        async for event in self._watch.present():
+            yield TypedEvent(event, self._codec)
+
+    @property
+    def places(self) -> dict[int, int]:
+        """The position of this watch. Pass it as `from_revision` to resume in a new watch."""
+        return self._watch.places
+
+    @property
+    def stale_for(self) -> float:
+        """The seconds since this watch last received a message from a node that serves it."""
+        return self._watch.stale_for
+
+
+class BlockingTypedWatch(BlockingContext[TypedWatch[T]]):
+    """Blocking version of `TypedWatch`, with the same methods and properties.
+
+    Created by `BlockingTypedClient.watch`; do not construct it directly.
+    """
+
+    def __init__(self, original: TypedWatch[T], thread: LoopThread) -> None:
+        super().__init__(original, thread)
+        self._events = BlockingWatch(original._watch, thread)
+        self._codec = original._codec
+
+    close = releasing(TypedWatch[T].close)
+    places = attribute(TypedWatch[T].places)
+    stale_for = attribute(TypedWatch[T].stale_for)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> TypedEvent[T]:
+        return TypedEvent(next(self._events), self._codec)
+
+    def next(self, timeout: Duration | None = None) -> TypedEvent[T] | None:
+        """Return the next event, or None if none arrives in time.
+
+        Args:
+            timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
+
+        Example::
+
+            with kv.typed(JSON).watch("size") as watch:
+                kv.put("size", "3")
+                assert watch.next(timeout=10).value == 3
+        """
+        event = self._events.next(timeout)
+        return None if event is None else TypedEvent(event, self._codec)
+
+    def present(self) -> Iterator[TypedEvent[T]]:
+        """Iterate over the keys that exist when the watch starts, as `"put"` events in key order.
+
+        Example::
+
+            kv.put("size", "3")
+            with kv.typed(JSON).watch("size") as watch:
+                assert [event.value for event in watch.present()] == [3]
+        """
+        return (TypedEvent(event, self._codec) for event in self._events.present())

@@ -1,0 +1,96 @@
+"""Values as text, JSON or models, with both clients."""
+
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from kvorum import JSON, TEXT, Client, Codec, Conflict, DecodeError
+from kvorum._typed import client, values, view, watch
+
+
+async def test_invalid_value_raises_an_error_that_names_its_key(kv):
+    await kv.put("config", b"\xff")
+    item, typed = await kv.get("config"), await kv.typed(TEXT).get("config")
+    assert isinstance(typed, values.TypedItem)
+    for read in (lambda: item.text, item.json, lambda: typed.value):
+        with pytest.raises(DecodeError, match="value of b'config'") as raised:
+            read()
+        assert pickle.loads(pickle.dumps(raised.value)).key == b"config"
+    with pytest.raises(DecodeError):
+        await kv.typed(JSON).update("config", lambda old: 1)
+    await kv.typed(JSON).compare_and_set("config", 1, expected=typed)
+    assert (await kv.get("config")).json() == 1
+
+
+async def test_view_and_watch_survive_an_invalid_value(kv):
+    numbers = kv.typed(JSON)
+    async with numbers.view("size") as sizes, numbers.watch("size", previous=True) as changes:
+        assert isinstance(sizes, view.TypedView)
+        assert isinstance(changes, watch.TypedWatch)
+        await kv.put_many({"size": "{oops", "size2": "0"})
+        await sizes.wait_for()
+        with pytest.raises(DecodeError):
+            _ = sizes["size"].value
+        await numbers.put("size", [3])
+        await sizes.wait_for()
+        assert {key: item.value for key, item in sizes.items()} == {b"size": [3]}
+        assert sizes["size"].value is sizes["size"].value
+        await kv.delete("size")
+        _, second, third = [await changes.next(timeout=30) for _ in range(3)]
+        assert (second.value, third.value, third.previous.value) == ([3], None, [3])
+
+
+async def test_wrong_arguments_are_rejected_before_anything_is_written(kv):
+    with pytest.raises(TypeError, match="Codec"):
+        kv.typed(int)
+    with pytest.raises(TypeError, match="two functions"):
+        Codec("json", int)
+    with pytest.raises(TypeError, match="only str"):
+        await kv.typed(TEXT).put("a", b"bytes")
+    with pytest.raises(ValueError, match="JSON"):
+        await kv.typed(JSON).put("a", float("nan"))
+    with pytest.raises(TypeError, match="the item that get"):
+        await kv.typed(JSON).compare_and_set("a", 2, expected=1)
+    assert await kv.count() == 0
+
+
+def test_blocking_client_has_the_same_behavior(cluster):
+    with Client(cluster.endpoints) as kv:
+        ports = kv.typed(Codec(str, int))
+        assert isinstance(ports, client.BlockingTypedClient)
+        with ports.view(prefix="port/") as known, ports.watch(prefix="port/") as changes:
+            ports.put("port/a", 80)
+            stale = ports.get("port/a")
+            assert ports.update("port/a", lambda port: port + 1).value == 81
+            with pytest.raises(Conflict):
+                ports.compare_and_set("port/a", 1, expected=stale)
+            known.wait_for()
+            assert [item.value for item in dict(known).values()] == [81]
+            assert [next(changes).value for _ in range(2)] == [80, 81]
+        assert [item.value for item in ports.scan(prefix="port/")] == [81]
+
+
+PROGRAM = """
+from typing import assert_type
+from kvorum import TEXT, AsyncClient, Client, TypedItem
+
+async def with_asyncio(kv: AsyncClient) -> None:
+    assert_type(await kv.typed(TEXT).get("a"), TypedItem[str] | None)
+    await kv.typed(TEXT).put("a", 1)  # type: ignore[arg-type]
+
+def with_threads(kv: Client) -> None:
+    assert_type(kv.typed(TEXT).get("a"), TypedItem[str] | None)
+    assert_type(next(kv.typed(TEXT).watch("a")).value, str | None)
+    assert_type(kv.typed(TEXT).view("a")["a"].value, str)
+    kv.typed(TEXT).put("a", 1)  # type: ignore[arg-type]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_type_checker_infers_the_type_of_values(tmp_path):
+    command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "-c", PROGRAM]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
