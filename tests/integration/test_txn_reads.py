@@ -112,12 +112,19 @@ async def test_truncated_get_with_compacted_history_reports_the_write(level_4: C
 
 
 async def test_truncated_get_between_two_writes_of_its_key_raises(level_4: Cluster) -> None:
+    # Only a leader of release 0.2.0 admits this txn, so its response is written out here.
+    put = wire.Operation(txn=wire.Txn(success=[wire.Operation(put=wire.Put(key=b"b"))]))
+    txn = wire.Txn(success=[put, GETS[1], wire.Operation(txn=wire.Txn(success=[DELETE_B]))])
+    response = wire.TxnResult(revision=3, succeeded=True)
+    response.results.add().txn.succeeded = True
+    response.results[0].txn.results.add().put.revision = 3
+    response.results.add().range.next_key = b"b"
+    response.results.add().txn.succeeded = True
+    response.results[2].txn.results.add().delete.deleted = True
     async with level_4.client() as kv:
-        await kv.put("a", A)
+        route = kv._caller.dispatcher.route(1)
         with pytest.raises(UnknownOutcome, match="cannot be fetched afterwards"):
-            await kv.txn(
-                then=[Get("a"), Txn(then=[Put("b", B)]), Get("b"), Txn(then=[Delete("b")])]
-            )
+            await complete_reads(kv._caller, route, txn, response, deadline=0)
 
 
 async def test_count_above_page_limit_is_complete_or_marked(level_5: Cluster) -> None:

@@ -53,7 +53,9 @@ class KvService:
                 result = (await context.command(wire.Submission(delete_range=delete))).delete_range
             except KvorumError as error:
                 if response.deleted:  # any other error would imply that nothing was deleted
-                    raise UnknownOutcome(f"only a part of the range was deleted: {error}") from None
+                    raise UnknownOutcome(
+                        f"only a part of the range was deleted, so retry: {error}"
+                    ) from None
                 raise
             add_deleted(response, result, context.keyspace)
             context.keyspace.fill_header(response.header, result.revision)
@@ -83,7 +85,9 @@ class KvService:
             if is_read_only:
                 raise
             # Any other error would imply that the txn had no effect.
-            raise UnknownOutcome(f"the txn was applied, but a read failed: {error}") from None
+            raise UnknownOutcome(
+                f"the txn was applied, but one of its reads failed: {error}"
+            ) from None
         return conversion.response
 
     async def compact(

@@ -54,7 +54,7 @@ class Reservation:
                     self._context.exchange.wait_for_capacity(size_bytes), self._context.timeout()
                 )
             except TimeoutError:
-                raise Busy("too many responses are waiting to be sent") from None
+                raise Busy("the node has too many unsent responses; try again later") from None
             await self._slots.enter_async_context(self._reader.large_read)
             self._is_large = True
 
