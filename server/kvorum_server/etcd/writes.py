@@ -2,6 +2,7 @@
 
 from typing import Final, NamedTuple
 
+from kvorum._operations import TXN_DEPTH_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.errors import (
@@ -50,9 +51,17 @@ def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> Non
 
 
 def fill_txn(
-    txn: wire.Txn, request: etcd.TxnRequest, keyspace: Keyspace, budget: int = TXN_OPERATIONS_MAX
+    txn: wire.Txn,
+    request: etcd.TxnRequest,
+    keyspace: Keyspace,
+    budget: int = TXN_OPERATIONS_MAX,
+    depth: int = 1,
 ) -> None:
     """Copy `request` into the command `txn`. Raise EtcdError if it is invalid."""
+    if depth > TXN_DEPTH_MAX:
+        # The leader could not parse a much deeper command, nor the others in the same frame.
+        reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
+        raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
     budget -= max(len(request.compare), len(request.success), len(request.failure))
     if budget < 0:
         raise EtcdError(TOO_MANY_OPERATIONS)
@@ -60,9 +69,9 @@ def fill_txn(
     for compare in request.compare:
         _fill_compare(txn.compares.add(), compare, keyspace)
     for operation in request.success:
-        _fill_operation(txn.success.add(), operation, keyspace, budget)
+        _fill_operation(txn.success.add(), operation, keyspace, budget, depth)
     for operation in request.failure:
-        _fill_operation(txn.failure.add(), operation, keyspace, budget)
+        _fill_operation(txn.failure.add(), operation, keyspace, budget, depth)
 
 
 def _fill_compare(compare: wire.Compare, request: etcd.Compare, keyspace: Keyspace) -> None:
@@ -76,7 +85,7 @@ def _fill_compare(compare: wire.Compare, request: etcd.Compare, keyspace: Keyspa
 
 
 def _fill_operation(
-    operation: wire.Operation, request: etcd.RequestOp, keyspace: Keyspace, budget: int
+    operation: wire.Operation, request: etcd.RequestOp, keyspace: Keyspace, budget: int, depth: int
 ) -> None:
     kind = request.WhichOneof("request")
     if kind == "request_put":
@@ -94,7 +103,7 @@ def _fill_operation(
             True,
         )
     elif kind == "request_txn":
-        fill_txn(operation.txn, request.request_txn, keyspace, budget)
+        fill_txn(operation.txn, request.request_txn, keyspace, budget, depth + 1)
     else:
         raise EtcdError(KEY_NOT_FOUND)  # etcd's error for an empty operation
 
