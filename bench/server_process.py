@@ -4,10 +4,12 @@ Its output goes to a log file next to its data, and it is always stopped by PID.
 """
 
 import asyncio
+import contextlib
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Self
 
 POLL_SECONDS = 0.002
 START_TIMEOUT_SECONDS = 30
@@ -30,6 +32,15 @@ class ServerProcess:
             self._process = subprocess.Popen(
                 self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+
+    @contextlib.contextmanager
+    def started(self) -> Iterator[Self]:
+        """Run the process for the duration of the block."""
+        self.start()
+        try:
+            yield self
+        finally:
+            self.kill()
 
     @property
     def running(self) -> bool:

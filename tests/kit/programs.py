@@ -23,14 +23,24 @@ INSTALL_COMMANDS = {
 }
 
 
-def require(program: str) -> str:
-    """Return the path of `program`, or skip the calling test if it is not installed.
+def find(program: str) -> str:
+    """Return the path of `program`, or "" if it is not installed.
 
     The search order is ``build/programs/bin``, the virtual environment and ``PATH``.
     """
     directories = [str(INSTALLED_BY_CI), str(Path(sys.executable).parent), *os.get_exec_path()]
-    path = shutil.which(program, path=os.pathsep.join(directories))
-    if path is None:
-        remedy = INSTALL_COMMANDS.get(program, "see .ci/run")
-        pytest.skip(f"{program} is not installed: {remedy}")
-    return path
+    return shutil.which(program, path=os.pathsep.join(directories)) or ""
+
+
+def missing(program: str) -> str:
+    """Return a message with the installation command if `program` is not installed, else ""."""
+    if find(program):
+        return ""
+    return f"{program} is not installed: {INSTALL_COMMANDS.get(program, 'see .ci/run')}"
+
+
+def require(program: str) -> str:
+    """Return the path of `program`, or skip the calling test if it is not installed."""
+    if reason := missing(program):
+        pytest.skip(reason)
+    return find(program)
