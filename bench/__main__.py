@@ -2,6 +2,7 @@
 
     python -m bench [throughput]   operations per second, latency and CPU time, compared with etcd
     python -m bench grpc           the gRPC API relative to etcd's; the cost of TLS and transports
+    python -m bench etcd           etcd's API, directly and through kube-apiserver, relative to etcd
     python -m bench revisions      puts and gets relative to another revision (--baseline DIR)
     python -m bench counters       additions per second to one counter in each mode, and in etcd
     python -m bench coordination   locks, watches and leases, compared with etcd
@@ -33,6 +34,7 @@ from bench import (
     coordination,
     delivery,
     disturbed,
+    etcd_api,
     failover,
     growth,
     grpc_serving,
@@ -71,6 +73,7 @@ from tests.kit.guarded import GuardedCluster
 BENCHMARKS = (
     "throughput",
     "grpc",
+    "etcd",
     "revisions",
     "counters",
     "coordination",
@@ -97,6 +100,7 @@ PARTITIONS = (1, 4, 16, 64)
 LOADS = {
     "throughput": ("put,get,mixed,increment,cas", "1,64,256,1024", KEY_COUNT),
     "grpc": ("", "", KEY_COUNT),
+    "etcd": ("", "", KEY_COUNT),
     "revisions": ("put,get", "1,256", KEY_COUNT),
     "counters": (
         ",".join(f"add/{mode}{each}" for each in ("", "/each") for mode in get_args(CounterMode)),
@@ -119,6 +123,11 @@ def main(arguments: Sequence[str]) -> None:
         parser.error("--picture works only with the throughput benchmark")
     if options.benchmark == "revisions" and options.baseline is None:
         parser.error("the revisions benchmark requires --baseline")
+    rows = etcd_api.ROWS if options.benchmark == "etcd" else grpc_serving.ROWS
+    try:
+        options.rows = grpc_serving.select(options.rows, rows) if options.rows else rows
+    except ValueError as error:
+        parser.error(str(error))
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-", dir=options.directory) as name:
         directory = Path(name)
         machine = describe(directory)
@@ -138,7 +147,7 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             cells = await _throughput(options, directory)
             report.show_cells(cells)
             return cells
-        case "grpc" | "revisions":
+        case "grpc" | "etcd" | "revisions":
             return await _ratios(options, directory)
         case "coordination":
             return await _coordination(options, directory)
@@ -204,9 +213,12 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
 
 async def _ratios(options: argparse.Namespace, directory: Path) -> list[ratios.Comparison]:
     settings = _settings(options)
+    rows, connections = options.rows, options.connections
     if options.benchmark == "grpc":
-        rows, connections = options.rows, options.connections
         comparisons = await grpc_serving.measure(directory, rows, settings, connections, _log)
+    elif options.benchmark == "etcd":
+        objects = options.objects
+        comparisons = await etcd_api.measure(directory, rows, settings, connections, objects, _log)
     else:
         comparisons = await revisions.measure(directory, options.baseline, settings, _log)
     print(*ratios.table(comparisons), sep="\n")
@@ -286,13 +298,6 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(filter(None, text.split(",")))
 
 
-def _rows(text: str) -> list[grpc_serving.Row]:
-    try:
-        return grpc_serving.select(_words(text))
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
-
-
 def _baseline(text: str) -> Path:
     directory = Path(text).resolve()
     for package in ("kvorum", "kvorum_proto", "kvorum_server"):
@@ -327,11 +332,16 @@ def _parser() -> argparse.ArgumentParser:
     add("--python", default=sys.executable, help="the interpreter with requirements/bench.txt")
     add(
         "--rows",
-        type=_rows,
-        default=grpc_serving.ROWS,
-        help="for grpc: comma-separated words of row names, such as put-leader-256,watch",
+        type=_words,
+        help="for grpc and etcd: comma-separated words of row names, such as put-leader-256,watch",
     )
-    add("--connections", type=int, default=CONNECTIONS, help="connections of the load, for grpc")
+    add("--connections", type=int, default=CONNECTIONS, help="connections, for grpc and etcd")
+    add(
+        "--objects",
+        type=int,
+        default=etcd_api.OBJECTS,
+        help="for etcd: Kubernetes objects per list; a round of creation writes a tenth as many",
+    )
     add("--baseline", type=_baseline, metavar="DIR", help="installed packages, for revisions")
     add("--keys", type=int, help="key count (default: 100,000; for size 1,000,000)")
     add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")

@@ -4,7 +4,9 @@ Both APIs have the key in field 1 of a put or get request, and the value in fiel
 """
 
 import struct
+from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 import grpc
@@ -14,6 +16,7 @@ from bench.load import VALUE_BYTES, key_of
 CONNECTIONS = 8
 """The default number of connections that share the calls in flight."""
 TIMEOUT_SECONDS = 30
+ETCD_TXN_OPERATIONS_MAX = 128
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +84,13 @@ def get_request(number: int) -> bytes:
 def put_request(number: int) -> bytes:
     """Encode a put to the benchmark key with the given `number`."""
     return get_request(number) + field(2, bytes(VALUE_BYTES))
+
+
+def put_all(endpoint: Endpoint, puts: Iterator[bytes]) -> None:
+    """Apply the encoded put requests `puts` in batches, through etcd's API."""
+    while batch := list(islice(puts, ETCD_TXN_OPERATIONS_MAX)):
+        # Field 2 of TxnRequest is `success`, and field 2 of RequestOp is `request_put`.
+        endpoint.call("/etcdserverpb.KV/Txn", b"".join(field(2, field(2, put)) for put in batch))
 
 
 def framed(message: bytes) -> bytes:

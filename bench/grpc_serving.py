@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench import grpc_go, h2load, ratios
 from bench.etcd_nodes import EtcdSystem
-from bench.grpc_endpoint import ETCD, STORE, Endpoint, field, put_request
+from bench.grpc_endpoint import ETCD, STORE, Api, Endpoint, put_all, put_request
 from bench.load import Job, Measurement
 from bench.systems import ClientProcess, GrpcSystem, KvorumSystem, SecuredSystem, Testbed
 from bench.throughput import Settings
@@ -23,12 +23,14 @@ from tests.kit.cluster import Cluster
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 WATCHES = 1_000
-ETCD_TXN_OPERATIONS_MAX = 128
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One workload. `generator` is h2load, go or sdk; `cluster` and `baseline` name clusters."""
+    """One workload. `generator` is h2load, go, sdk or kubernetes.
+
+    `cluster` and `baseline` name clusters. `api` is the API that is called on a kvorum cluster.
+    """
 
     name: str
     operation: str
@@ -37,6 +39,7 @@ class Row:
     at_leader: bool = True
     cluster: str = "kvorum"
     baseline: str = "etcd"
+    api: Api = STORE
 
     @property
     def programs(self) -> set[str]:
@@ -64,8 +67,8 @@ ROWS = (
 )
 
 
-def select(patterns: Sequence[str]) -> list[Row]:
-    """Return the rows whose name contains all hyphen-separated words of any of the `patterns`.
+def select(patterns: Sequence[str], rows: Sequence[Row] = ROWS) -> list[Row]:
+    """Return the `rows` whose name contains all hyphen-separated words of any of the `patterns`.
 
     Raise ValueError for a pattern that matches no row.
 
@@ -74,12 +77,12 @@ def select(patterns: Sequence[str]) -> list[Row]:
     """
     selected: set[Row] = set()
     for pattern in patterns:
-        matches = {row for row in ROWS if set(pattern.split("-")) <= set(row.name.split("-"))}
+        matches = {row for row in rows if set(pattern.split("-")) <= set(row.name.split("-"))}
         if not matches:
-            names = ", ".join(row.name for row in ROWS)
+            names = ", ".join(row.name for row in rows)
             raise ValueError(f"no row matches {pattern!r}; the rows are {names}")
         selected |= matches
-    return [row for row in ROWS if row in selected]
+    return [row for row in rows if row in selected]
 
 
 async def measure(
@@ -136,7 +139,8 @@ class _Clusters:
         if isinstance(system, EtcdSystem):
             self._stack.callback(system.end)
             await system.start()
-            await asyncio.to_thread(_fill_etcd, await self._endpoint(name, at_leader=True), keys)
+            endpoint = await self._endpoint(name, ETCD, at_leader=True)
+            await asyncio.to_thread(put_all, endpoint, map(put_request, range(keys)))
         else:
             (client,) = (await self._stack.enter_async_context(Testbed([system]))).clients
             self._sdk_clients[name] = client
@@ -147,13 +151,13 @@ class _Clusters:
         job = self._settings.job(row.operation, row.in_flight, self._systems[name].processes)
         if row.generator == "sdk" and name != "etcd":
             return await self._sdk_clients[name].run(job)
-        endpoint = await self._endpoint(name, at_leader=row.at_leader)
+        endpoint = await self._endpoint(name, row.api, at_leader=row.at_leader)
         if row.generator == "h2load":
             return await h2load.run(endpoint, job)
         self._go_program = self._go_program or grpc_go.build(self._directory)
         return await grpc_go.run(self._go_program, endpoint, job)
 
-    async def _endpoint(self, name: str, *, at_leader: bool) -> Endpoint:
+    async def _endpoint(self, name: str, api: Api, *, at_leader: bool) -> Endpoint:
         """Return the current leader or a follower, with a login token if auth is enabled."""
         system = self._systems[name]
         if isinstance(system, EtcdSystem):
@@ -161,7 +165,7 @@ class _Clusters:
             return Endpoint(ETCD, leader if at_leader else follower, self._connections)
         leader = (await system.leader()).address
         follower = next(node.address for node in system.cluster.nodes if node.address != leader)
-        endpoint = Endpoint(STORE, leader if at_leader else follower, self._connections)
+        endpoint = Endpoint(api, leader if at_leader else follower, self._connections)
         if not isinstance(system, SecuredSystem):
             return endpoint
         endpoint = dataclasses.replace(endpoint, ca=system.cluster.ca)
@@ -179,11 +183,3 @@ def _system(name: str, directory: Path) -> KvorumSystem | EtcdSystem:
         case "grpc":
             return GrpcSystem(Cluster(directory, options=("--peer-transport", "grpc")))
     return KvorumSystem(Cluster(directory))
-
-
-def _fill_etcd(endpoint: Endpoint, keys: int) -> None:
-    for first in range(0, keys, ETCD_TXN_OPERATIONS_MAX):
-        numbers = range(first, min(first + ETCD_TXN_OPERATIONS_MAX, keys))
-        # Field 2 of TxnRequest is `success`, and field 2 of RequestOp is `request_put`.
-        request = b"".join(field(2, field(2, put_request(number))) for number in numbers)
-        endpoint.call("/etcdserverpb.KV/Txn", request)

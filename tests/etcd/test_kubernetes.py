@@ -407,9 +407,10 @@ async def test_killing_leaders_loses_no_object_and_no_watch_event(
         last = await api.call("POST", config_maps, config_map("last"))
         await asyncio.wait_for(watcher, PATIENCE_SECONDS)
 
-    exact = {"resourceVersion": version_of(last), "resourceVersionMatch": "Exact"}
-    items = (await api.call("GET", config_maps, **exact))["items"]
-    stored = {name_of(item): version_of(item) for item in items}
+    listed = await api.call(
+        "GET", config_maps, resourceVersion=version_of(last), resourceVersionMatch="Exact"
+    )
+    stored = {name_of(item): version_of(item) for item in listed["items"]}
     assert writers.acknowledged.items() <= stored.items()
     assert seen == sorted(stored.items(), key=lambda pair: int(pair[1]))
     # With the watch cache, the list above did not read kvorum.
