@@ -251,7 +251,7 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace all users and roles.
+        """Replace the stored user accounts with `users`, and the stored roles with `roles`.
 
         Raises CatalogRejection if auth is enabled and no administrator would remain.
         """

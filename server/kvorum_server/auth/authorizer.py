@@ -95,9 +95,9 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove a placeholder session id from the command of a read-only user, and return whether
-        it was removed. Read-only users get this placeholder because the cluster stores no session
-        for them.
+        """Remove a placeholder session id from a read-only user's command `submission`. Return
+        whether an id was removed. Such users get a placeholder id because they have no writes to
+        deduplicate and so need no stored session.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.

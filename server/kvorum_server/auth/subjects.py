@@ -16,8 +16,8 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the `(key, range_end)` for which a user needs permission in order to access the given
-    key range.
+    """Return the key range on which a user needs permission in order to access the keys from `key`
+    to `range_end`. The result is a (start, end) pair.
 
     For ordinary keys, this is the range itself. For the internal keys of one lock, queue or other
     coordination recipe, it is the recipe's name. For other internal keys, it is all keys.

@@ -109,8 +109,9 @@ class BackupService:
         )
 
     async def _open(self, parsed: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Prepare a backup of one Raft group: wait until the group reaches the revision in the
-        request `parsed`. Return the backup header and a snapshot of the group, or an error.
+        """Open a snapshot of one Raft group for the backup request `parsed`. First wait until this
+        node has reached the minimum revision that the request names. Return (backup header,
+        snapshot), or an Error.
         """
         if self._streams > self._config.backup_streams_max:
             return Error(

@@ -38,8 +38,8 @@ class InFlight:
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """Stop counting `requests` answered requests. Reduce the total size by their
-        average share.
+        """Subtract `requests` completed requests from the in-flight count. Reduce the byte total in
+        the same proportion, because the sizes of single requests are not tracked.
         """
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
@@ -121,7 +121,9 @@ class FairShareLimiter:
             self._rejected.shrink(min(requests, self._rejected.requests))
 
     def forget(self, connection: Connection) -> None:
-        """Release all requests of a closed connection."""
+        """Stop counting the requests of the closed `connection` towards the limit on requests in
+        flight.
+        """
         holding = self._holdings.pop(connection, None)
         if holding is not None:
             self._release(holding.requests, holding.size_bytes)

@@ -150,7 +150,8 @@ class RequestStreams:
         return stream
 
     def subscribe(self, caller: RemoteCaller, deliver: Callable[[Reply], None]) -> int:
-        """Register an in-process client, and return its stream number for :meth:`query`.
+        """Register a client that runs inside the server process. Return a stream id that the client
+        passes to :meth:`query` to read data.
 
         Its replies are passed directly to `deliver`, without a queue.
         """

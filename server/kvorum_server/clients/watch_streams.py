@@ -130,8 +130,9 @@ class WatchStreams:
         return number
 
     def request_progress(self, number: int, group: int) -> None:
-        """Request a progress notification for the watches of `group` that :meth:`subscribe` created
-        on the stream `number`.
+        """Request a progress notification, which reports the revision that a client's watches have
+        reached. It covers the watches on Raft group `group` of the in-process client whose stream
+        id is `number`.
         """
         self._streams.post(WatchesRequested(number, (), (), (group,)))
 

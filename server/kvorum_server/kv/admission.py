@@ -181,8 +181,10 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, used: int, depth: int) -> int:
-        """Validate `txn` recursively. Return `count` plus its number of operations and compares.
-        `used` is the sum of the lengths of the longest list of each enclosing txn.
+        """Validate the etcd-style `txn` and its nested txns. Return `count` increased by the number
+        of their operations and compares. `used` is how much of ``transaction_operations_max`` the
+        enclosing txns have used: each uses the length of its longest list (compares, success or
+        failure).
         """
         limit = self._config.transaction_operations_max
         _at_most(

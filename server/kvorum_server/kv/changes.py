@@ -112,7 +112,9 @@ class Changes:
             yield from events(row)
 
     def before(self, change: Change) -> bytes | None:
-        """Return the version that the key of `change` had before that revision, if any."""
+        """Return the stored version of a key as it was just before the watch event `change`. Return
+        None if the key did not exist or that version has been compacted.
+        """
         position, key, _, superseded = change
         if not superseded or position[0] < self.oldest_revision:  # compaction removes that version
             return None

@@ -101,8 +101,9 @@ class Cleaner:
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Delete the old key versions that compaction has made unreadable. Only the keys of the
-        watch events in the storage row `row` are checked. Return the number of those events.
+        """Delete the old key versions that compaction has made unreadable, for one stored batch of
+        watch events (`row`). Only the keys of those events are checked. Return the number of
+        events.
 
         Let C be `compacted_revision`. For an event (key, r) that superseded revision p:
 

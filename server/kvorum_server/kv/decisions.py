@@ -89,8 +89,9 @@ class Decisions:
             self._oldest_completed = min(self._oldest_completed, identity.not_after)
 
     def settle(self, settle: Settle) -> None:
-        """Record that the groups listed in `settle` have applied a transaction's commit or abort.
-        They no longer have to be notified of it.
+        """Record which participating Raft groups have applied a transaction's commit or abort, so
+        that they are not notified again. The command `settle` names the transaction and those
+        groups.
         """
         decision = self.unsettled.get(settle.transaction.number)
         if decision is not None:

@@ -25,7 +25,9 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether a key or range of `other` starts inside one of this set's ranges."""
+        """Return whether one of this set's key ranges contains a single key of the set `other`, or
+        the start key of one of the ranges of `other`.
+        """
         return any(
             any(is_in_range(key, start, end) for key in other.keys)
             or any(is_in_range(first, start, end) for first, _ in other.ranges)
@@ -34,7 +36,9 @@ class KeySet(NamedTuple):
 
 
 def key_set(spans: Iterable[Span]) -> KeySet:
-    """Return the set of all keys in ``spans``."""
+    """Build a KeySet from the (key, range end) pairs in `spans`. A pair with an empty range end
+    stands for a single key.
+    """
     unique = frozenset(spans)
     keys = frozenset(key for key, end in unique if not end)
     return KeySet(keys, frozenset(span for span in unique if span[1]))

@@ -113,8 +113,8 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the revision at which a restored group starts. `held` is the group's revision in the
-    backup.
+    """Return the revision at which a Raft group starts after it is restored from a backup. `held`
+    is the revision that the group had when the backup was taken.
 
     This is `now`, a lower bound such as the current time, or ``held + bump`` if `now` is not
     greater than `held`.
@@ -185,7 +185,8 @@ def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes
 
 
 def group_error(saved: BackupGroup) -> str | None:
-    """Return why a backed-up group's revision, index, term or time is invalid, or None.
+    """Validate the revision, log index, term and timestamp that a backup records for one Raft
+    group. Return an error message, or None if all are valid.
 
     >>> group_error(BackupGroup(group=1, revision=0))
     'group 1 has an invalid position: revision 0, index 0, term 0, log time 0'
@@ -200,7 +201,8 @@ def group_error(saved: BackupGroup) -> str | None:
 
 
 def leases_error(last: int, leases: Iterable[BackupLease]) -> str | None:
-    """Return why the `leases` in a backup are invalid, or None. Their ids must exceed `last`.
+    """Validate a batch of `leases` from a backup. Return an error message, or None if all are
+    valid. Lease ids must be ascending and greater than `last`, the highest id in earlier batches.
 
     >>> leases_error(5, [BackupLease(5, 1000, False, False)])
     'the leases are out of order: lease 5 follows lease 5'

@@ -42,8 +42,9 @@ lease gains.
 
 
 def timestamp_command() -> Submission:
-    """Return a no-op command whose only purpose is to store the group's current time in a log
-    entry. It is an empty lease keep-alive, which older releases can apply too.
+    """Return a no-op command. Proposing it makes the leader write a timestamped entry to the Raft
+    log, which saves the clock by which leases expire. The command is an empty lease keep-alive, so
+    older releases can apply it too.
     """
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
@@ -368,7 +369,9 @@ class LeaseTable:
             self._rebuild_heap()
 
     def _put_key(self, row_key: bytes, row: bytes | None) -> None:
-        """Write the row that attaches a key to a lease, or delete it if `row` is None."""
+        """Store `row` under `row_key` to record that a key is attached to a lease. If `row` is
+        None, delete that record instead.
+        """
         if self._undo is not None:
             self._undo_keys.append((row_key, b"" if row is None else None))
         if row is None:

@@ -92,9 +92,9 @@ class QueueEntry:
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Postpone the expiry of this lock queue entry, so that it lasts until its client retries.
-        The new lifetime is `intervals` times the delay between the client's last two attempts,
-        within fixed bounds.
+        """Extend the lifetime of this lock queue entry, so that it keeps its position until the
+        client retries. The lifetime becomes at least `intervals` times the delay between the
+        client's last two attempts, up to a fixed maximum.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -259,8 +259,8 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether the transaction that reserves keys with the lock queue `entry` may
-        continue. No conflicting request may be ahead of it in the queue.
+        """Return whether a transaction that is waiting to reserve keys may continue. `entry` is its
+        entry in the lock queue. It may continue only if no conflicting request is ahead of it.
 
         With `activate`, two more conditions apply. The keys must be unlocked. The log entries that
         existed when `entry` reached the front of the queue must have been applied.
@@ -287,8 +287,9 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the lock queue entry `own` arrived before every unexpired reservation of
-        conflicting keys by a transaction. Always return True for a request made by a backup.
+        """Return whether the waiting request `own` is first in line for its keys. It is not if a
+        transaction reserved conflicting keys earlier and that reservation has not expired. A
+        backup's request is always first.
         """
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -299,8 +300,9 @@ class LockQueue:
         )
 
     def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the queue entry `own` must wait for an entry with higher priority and
-        conflicting keys, either a blocked request or an active reservation.
+        """Return whether the queued request `own` must wait for another entry of the lock queue. It
+        must wait if an unexpired entry has higher priority and needs conflicting access to its
+        keys.
         """
         return any(
             own.footprint.conflicts_with(entry.footprint)
@@ -308,8 +310,8 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the entry `own` has reached the front of the lock queue for its keys. Its
-        request may use the keys once the log is applied up to `last_index`.
+        """Record that the waiting request `own` is now first in the lock queue for its keys. It may
+        use those keys once the Raft log has been applied up to the index `last_index`.
 
         Conflicting queue entries that have expired lose their priority.
         """
@@ -320,8 +322,8 @@ class LockQueue:
                 entry.rank = entry.first_rank = 0
 
     def _is_unlocked(self, entry: QueueEntry) -> bool:
-        """Return whether the request queued as `entry` could read and write its keys now without
-        being blocked by a transaction's lock.
+        """Return whether the keys of the waiting request `entry` are free of conflicting
+        transaction locks.
         """
         (reads, writes, _), locks = entry.footprint, self._locks
         return (
@@ -374,9 +376,9 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the queue entry that belongs to `submission`: its transaction's key reservation,
-        or else the blocked request with the same keys (`footprint`). Return None if there is
-        neither.
+        """Return the lock queue entry for the command `submission`, or None if it has none. First
+        look for a key reservation made by the command's transaction. Then look for a blocked
+        request with the same read and write sets (`footprint`).
         """
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
@@ -390,8 +392,9 @@ class LockQueue:
     def _ahead(
         self, footprint: Footprint, own: QueueEntry | None, log_time: int
     ) -> Iterable[QueueEntry]:
-        """Yield the unexpired queue entries that may use a key in `footprint` and have priority
-        over the entry `own`. If `own` is None, compare with a request that has just arrived.
+        """Yield the unexpired entries of the lock queue that have priority over a request and may
+        use one of its keys. `footprint` holds the request's keys. `own` is its queue entry, or None
+        if it is not queued yet.
         """
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
@@ -467,7 +470,7 @@ class LockQueue:
 
 def _may_block_locks(command: Submission, level: int) -> bool:
     """Return whether `command`, while it waits for a lock, has priority over transactions that
-    arrive later. `level` is the cluster's feature level (its cluster-wide version number).
+    arrive later. The result depends on `level`, the protocol version that the cluster uses.
 
     If so, they cannot acquire new locks on its keys before it is retried.
     """

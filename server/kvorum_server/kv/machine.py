@@ -248,8 +248,9 @@ class KvMachine:
         return results
 
     def _apply_commands(self, entry: Entry, submissions: Sequence[Submission]) -> list[bytes]:
-        """Run the log entry's commands. A retried command runs at most once: it is recognized by
-        its client session and sequence number, or by its request id.
+        """Run the client commands `submissions` of the log entry `entry`, and return their encoded
+        results. A retry is not run again if its session and sequence number, or its request id,
+        identify it as a duplicate.
         """
         versions, sessions, leases = self._versions, self._sessions, self._leases
         sessions.begin_entry(entry.index, entry.stamp)
@@ -305,8 +306,8 @@ class KvMachine:
         return results
 
     def _with_range_limit(self, result: Result) -> Result:
-        """Return `result` for the client. If it is a RANGE_TOO_LARGE error, first append the
-        configured value of ``range_keys_max`` to its message.
+        """Append the configured ``range_keys_max`` limit to the error message in `result` if it is
+        a RANGE_TOO_LARGE error. Return `result` in either case.
 
         Sessions store the result without it, because stored results must be identical across
         releases.
@@ -407,9 +408,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _skip_revisions(self, command: SkipRevisions) -> bytes:
-        """Advance the group's revision to at least ``command.revision``. This is used after data
-        was copied from another cluster. New revisions and fencing tokens then exceed those of that
-        cluster.
+        """Raise this Raft group's revision to at least ``command.revision``. This is used after
+        data was copied from another cluster, so that new revisions and fencing tokens exceed the
+        ones that the other cluster issued.
 
         The skipped revisions count as compacted.
         """
@@ -421,8 +422,9 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Start a replica consistency check: set ``hash_due``, so that this replica hashes its
-        data. Do nothing if `command` requests a hash format other than this release's HASH_FORMAT.
+        """Ask this replica to hash its data for a consistency check, by setting the flag
+        ``hash_due``. The flag is set only if this release supports the hash format that `command`
+        requests.
         """
         self.hash_due = command.format == HASH_FORMAT
         result = Result()

@@ -141,7 +141,8 @@ class Versions:
         self._offset = EVENT_ROW.size
 
     def commit(self) -> int:
-        """End a command and return the revision, which increases if the command wrote anything.
+        """Finish the writes of the current command, and return the key-value store's revision. The
+        revision increases by one if the command wrote any key.
 
         Revisions work as in etcd. An empty group is at revision 1, and the first write creates
         revision 2. All writes of one command share a revision. A key's version restarts at 1 after
@@ -157,11 +158,15 @@ class Versions:
 
     @property
     def revision_so_far(self) -> int:
-        """The revision that ``commit`` would return now."""
+        """The key-value store's revision including the command in progress: the last revision, plus
+        one if that command has written a key.
+        """
         return self.revision + self._changed
 
     def has_written(self, key: bytes) -> bool:
-        """Return whether the current command changed `key`. It may do so only once."""
+        """Return whether the command that is being applied has already written or deleted `key`. A
+        command may change each key only once.
+        """
         if not self._changed:
             return False
         current = self.get(key)
@@ -221,7 +226,9 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """Return the version of `key` that the log entry being applied wrote at `revision`."""
+        """Return the encoded version of `key` at `revision` from the buffered writes of the log
+        entry that is being applied. `chunk` is the index of the buffer that contains it.
+        """
         parts = self._chunks[chunk]
         for place in range(1, len(parts), 3):
             version = parts[place + 1]
@@ -310,7 +317,8 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> None:
-        """Move `old`, a key's replaced version, to the history for reads before `revision`.
+        """Save the previous version `old` of a key that is overwritten or deleted at `revision`. It
+        is stored in the key's history, so that reads at earlier revisions still find it.
 
         A key's history rows and current row together list every readable version exactly once. A
         pointer refers either to an existing event row or to a compacted revision.

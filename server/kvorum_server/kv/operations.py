@@ -250,7 +250,9 @@ class Operations:
     # --- Reading inside a transaction ---
 
     def check_compare(self, compare: Compare) -> None:
-        """Raise LOCKED if a cross-partition transaction may have changed the compared keys."""
+        """Raise a LOCKED error if a cross-partition transaction holds a write lock on a key that
+        the condition `compare` reads. That transaction may already have changed the key.
+        """
         if self._locks.held:
             self._locks.check_read_range(compare.key, compare.range_end)
 
@@ -314,8 +316,8 @@ def compacted(versions: Versions, revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Count `version` towards the response size limit in `budget`. Raise Rejection if it does not
-    fit. `version` is a key's previous value, which a txn returns to the client.
+    """Subtract the size of `version`, a key's previous value that will be returned to the client,
+    from the response size allowed by `budget`. Raise Rejection if the response would be too large.
     """
     if not budget.take(len(version)):
         raise Rejection(

@@ -107,8 +107,9 @@ class Queries:
                 )
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
-        """Raise LOCKED if the keys that `query` reads are locked by a transaction that may already
-        be committed.
+        """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing,
+        because that transaction may already have committed. `arm` is the kind of query, such as
+        "get".
 
         The whole range is checked, because later pages are read at the same revision. Reads of past
         revisions need no check.
@@ -126,8 +127,9 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Raise LOCKED if a key that `query` reads has a write lock that was acquired at or before
-        ``query.asked_at``. Used for stale reads; `arm` is the kind of query, such as "get".
+        """Check a stale read for locks. Raise a LOCKED error if `query` reads a key that was
+        write-locked at or before the time ``query.asked_at``. `arm` is the kind of query, such as
+        "get".
 
         Transactions that prepared later are ignored, because they were not committed at that time.
         """

@@ -72,9 +72,9 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the identifier under which the result of `request` is stored. It combines the request
-    id with `user`, the numeric id of the authenticated user. If `user` is 0, it is the request id
-    alone.
+    """Return the key under which the result of a request is cached for retries. It consists of the
+    request id `request` and the sender's user id `user`. If `user` is 0 (no user), it is the
+    request id alone.
 
     A name that includes a user is longer than any plain id, so no id can be crafted to read another
     user's result.
@@ -83,8 +83,8 @@ def _name(request: RequestId, user: int) -> bytes:
 
 
 def _stem(request: RequestId) -> bytes:
-    """Return the storage key prefix under which all users' results for this request id are
-    stored.
+    """Return the request id `request` in a fixed-length encoding. Cached results are stored under
+    this prefix followed by a user id, because different users may send the same request id.
     """
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 

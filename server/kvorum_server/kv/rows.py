@@ -127,7 +127,9 @@ def encoded_owner(owner: int) -> bytes:
 
 
 def mod_revision(version: bytes) -> int:
-    """Return the revision that wrote `version`, an encoded version of a key."""
+    """Return the revision at which a key was last modified, read from its stored record
+    `version`.
+    """
     revision: int = REVISION.unpack_from(version, 8)[0]
     return revision
 

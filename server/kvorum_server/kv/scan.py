@@ -63,8 +63,8 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return how much of this budget is used: the number of keys processed plus the number of
-        items returned. `config` holds the initial limits.
+        """Return the work that a command or query has done so far: the number of keys processed
+        plus the number of items returned. `config` holds the limits that this budget started with.
         """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left

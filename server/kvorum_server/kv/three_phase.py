@@ -53,8 +53,9 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts the three-phase transaction in `phase`. Return None while
-        another Raft group in the transaction may still have committed it.
+        """Return the command that aborts a transaction with an unknown outcome, once no other
+        participating Raft group can have committed it. Until then, return None. `phase` is the
+        transaction's three-phase commit state.
         """
         if self.pending:
             return None
@@ -85,7 +86,10 @@ class Phases:
         return number in self._phases
 
     def begin(self, prepare: Prepare, stamp: int) -> None:
-        """Record that a transaction has prepared."""
+        """Record that this Raft group has completed phase one (prepare) of a three-phase commit.
+        `prepare` names the transaction and its participating groups; `stamp` is the current time
+        (ms).
+        """
         groups = set(prepare.participants)
         if self._group not in groups or len(groups) != len(prepare.participants):
             raise Rejection(
@@ -107,7 +111,9 @@ class Phases:
         return True
 
     def others(self, number: bytes) -> tuple[GroupId, ...]:
-        """Return the groups, other than this one, that take part in the transaction `number`."""
+        """Return the ids of the other Raft groups that take part in the transaction whose id is
+        `number`.
+        """
         return tuple(g for g in self._phases[number].participants if g != self._group)
 
     def has_pre_committed(self, number: bytes) -> bool:
@@ -167,7 +173,8 @@ class Phases:
     def _pre_commit_request(
         self, name: bytes, phase: Phase, group: GroupId, level: int
     ) -> DeferredRequest:
-        """Return the PreCommit request (phase two of three-phase commit) to send to `group`.
+        """Build the request that asks the Raft group `group` to pre-commit a transaction (phase two
+        of three-phase commit). `phase` is the transaction's stored state.
 
         In Skeen's protocol, a pre-committed participant commits after a timeout *without asking*.
         With delayed messages, another participant may have aborted by then. Asking is affordable
@@ -227,4 +234,6 @@ class Phases:
 
 
 def _ignore_response(_: Result) -> None:
-    """Ignore the response to a command that this group sent to itself."""
+    """Discard a command's result. This is the response callback for commands that a Raft group
+    sends to itself.
+    """

@@ -268,7 +268,9 @@ class Transactions:
             self._conclude(drop.transaction, committed=False)
 
     def _conclude(self, identity: TransactionId, *, committed: bool) -> TransactionOutcome:
-        """Commit or abort a transaction here, and record the outcome for the other participants."""
+        """Commit or abort the transaction `identity` in this Raft group, and return the outcome.
+        Store the outcome so that the transaction's other Raft groups can be notified.
+        """
         outcome = COMMITTED if committed else ABORTED
         others = self._phases.others(identity.number)
         self._end(identity, committed)

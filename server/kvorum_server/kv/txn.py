@@ -78,7 +78,9 @@ class TxnExecution:
             raise
 
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """Run the chosen branch in order. Each operation sees the writes of earlier ones."""
+        """Run the success or the failure operations of the etcd-style `txn`, as `path` selects, and
+        store their results in `result`. Each operation sees the writes of earlier ones.
+        """
         answer = result.txn
         answer.succeeded = path.succeeded
         answer.SetInParent()

@@ -55,7 +55,9 @@ class GroupWatch:
     """Whether the watch accepts events of the compacted revision, which lack previous versions."""
 
     def oldest_revision(self, changes: Changes) -> int:
-        """Return the oldest revision in `changes` from which this watch can be served."""
+        """Return the oldest revision at which this watch may start or resume, given what compaction
+        has left of the event history `changes`.
+        """
         if self.includes_compacted:
             return changes.oldest_stored_revision()
         return changes.oldest_revision
@@ -135,8 +137,8 @@ class WatchGroup:
         ]
 
     def deliver(self, change: Change, changes: Changes) -> int:
-        """Queue the key change `change` as an event for each watch that matches it. Return the cost
-        of doing so, which counts towards the limit on work per call of ``advance``.
+        """Queue the put or delete `change` as an event for each matching watch. Return an estimate
+        of the work done, which the caller uses to limit how many events it delivers at a time.
         """
         _, key, version, _ = change
         found = self._index.find(key)
@@ -260,8 +262,9 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Queue the events in `changes` that the watches have not received yet. `effort` limits the
-        work; each event read or queued uses some of it. Return the unused effort.
+        """Queue the events from the history `changes` that the watches have not received yet.
+        `effort` is the amount of work allowed, and each event that is read or queued reduces it.
+        Return the amount that is left.
 
         Collect the events with ``take_queued``. A watch group can stop between any two events and
         continue in the next turn.
@@ -281,8 +284,8 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Queue events for the watches in `watch_group` until they have caught up. Each event uses
-        up some of `effort`, the limit on the work of this call.
+        """Queue the events from `changes` that the watches in `watch_group` have not received yet.
+        `effort` limits the work of this call: each event that is read or queued reduces it.
 
         It stops when `effort` has dropped to `reserve`. Return the remaining effort.
         """
@@ -303,15 +306,15 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the position in the event history of the next set of watches ahead of
-        `watch_group`, or NOWHERE if none is ahead.
+        """Return the position in the event history at which `watch_group`, a set of watches, would
+        catch up with another set. Return the constant NOWHERE if no set is ahead of it.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Advance `watch_group`, a set of watches, to `position` in the event history. Merge it
-        with the other sets between its old and new position, and return the merged set.
+        """Move the set of watches `watch_group` forward to `position` in the event history. Any
+        other set of watches that it catches up with is merged into it. Return the merged set.
         """
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]

@@ -39,8 +39,8 @@ class Span(Generic[AnyWatcher]):
     watchers: dict[AnyWatcher, None] = field(default_factory=dict)
 
     def reaches(self, key: bytes) -> bool:
-        """Return whether `key` is before the end of this key range. Always True if the range has no
-        upper bound.
+        """Return whether `key` sorts before the exclusive end of this key range. A range without an
+        upper bound returns True for every key.
         """
         return not self.end or key < self.end
 

@@ -80,7 +80,9 @@ class Access:
         self._compiled_version = 0
 
     def tick(self, now: int) -> None:
-        """Record whether this node's copy of the cluster's users and roles is up to date."""
+        """Record the current time `now`. If this node's replica of the users and roles is up to
+        date, also record `now` as the last time at which that was true.
+        """
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is not None and (replica.is_leader or replica.is_fresh(FRESH_MS)):

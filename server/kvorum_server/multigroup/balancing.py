@@ -137,8 +137,8 @@ class Balancing:
             hand_over(replica, self._peers, successor)
 
     def keep(self, group: GroupId) -> None:
-        """Leave the leadership of `group` where it is: forget any planned or failed attempt to
-        transfer it.
+        """Cancel any planned leadership transfer for the Raft group `group`, and forget earlier
+        failed transfers.
         """
         self._healthy_since.pop(group, None)
         self._failed_transfers.pop(group, None)

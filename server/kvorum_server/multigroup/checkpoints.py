@@ -25,8 +25,8 @@ Action = Callable[[Outbox], None]
 
 
 def fair_share(sizes: Sequence[int], budget: int) -> int:
-    """Return the largest per-item limit such that `sizes`, each capped at that limit, add up to at
-    most `budget`.
+    """Return the largest cap for which ``sum(min(size, cap) for size in sizes)`` is at most
+    `budget`. If the sizes already fit without a cap, return `budget`.
 
     >>> fair_share([10, 20], 100), fair_share([10, 200], 100), fair_share([10, 200, 300], 100)
     (100, 90, 45)
@@ -83,8 +83,8 @@ class Checkpoints:
         )
 
     def count(self, records: list[Record]) -> None:
-        """Add `records` to the count of log entries and bytes that triggers the next checkpoint (a
-        flush of the applied state to disk).
+        """Count the Raft log entries in the write-ahead log `records`, and their bytes. These
+        totals determine when the applied state is next flushed to disk.
         """
         for record in records:
             if isinstance(record, EntriesAppended):

@@ -180,8 +180,8 @@ class GroupRequests:
         return leader or self._holder(group, self._identity)
 
     def _holder(self, group: GroupId, tried: NodeId) -> NodeId | None:
-        """Return a connected node that has a replica of `group`, other than the node `tried`, or
-        None if there is none. The choice rotates between requests.
+        """Choose a connected node that has a replica of `group`, or return None if there is none.
+        The node `tried` is excluded. Successive requests rotate through the candidates.
         """
         holders = self._directory.holders(group)
         reachable = [one for one in holders if one != tried and one in self._peers]

@@ -228,8 +228,8 @@ class MembershipManager:
                     self._balancing.stop_planning()
 
     def _successor(self, replica: Replica, catalog: CatalogMachine) -> NodeId | None:
-        """Return the node to which `replica` should transfer its leadership, or None if it is not
-        the leader or should remain the leader.
+        """Return the node that should take over from `replica` as the leader of its Raft group.
+        Return None if `replica` is not the leader or should remain the leader.
         """
         roster = catalog.roster
         if not replica.is_leader or (replica.group == CATALOG_GROUP) == roster.is_spread:
@@ -381,8 +381,9 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create a replica on this node when a group's leader sends the first message to it. Return
-        the new replica, or None if `envelope` is not such a message.
+        """Create a replica on this node when a Raft leader first contacts it. Return the new
+        replica. Return None if the message in `envelope` is not an append, a heartbeat or a
+        snapshot chunk, or if this node is not in a cluster yet.
 
         The replica starts as an empty learner. Only this method and the bootstrap record create
         replicas. An existing replica with a lower id is removed first, because a higher id is

@@ -123,9 +123,9 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the membership step that changes the voters through joint consensus: it promotes the
-    learners in `caught_up`, and drops the voters that the desired membership (`seats`) no longer
-    has.
+    """Return the next membership step that changes a Raft group's voters through joint consensus.
+    The step promotes the learners in `caught_up`. It removes the voters that are not in `seats`,
+    the desired membership.
 
     A replaced voter stays until its replacement has caught up. That is not enough when partitions
     move automatically, because a placement can change while the group still follows the previous
@@ -174,9 +174,9 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a membership Step that proposes the Raft configuration `changed`, if the group would
-    stay available with it. Otherwise return a Step that names the nodes to wait for. `able` holds
-    the ids of the healthy replicas.
+    """Return the next step of a membership change. The step proposes the Raft configuration
+    `changed` if the group would stay available with it. Otherwise it names the nodes to wait for.
+    `able` holds the ids of the healthy replicas.
 
     The new voters need a quorum of replicas that responded recently and have a state. A voter
     without a state helps to commit, but it may need the state of a voter that is about to leave.

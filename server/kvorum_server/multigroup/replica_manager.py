@@ -382,8 +382,8 @@ class ReplicaManager:
     def _find(
         self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox
     ) -> Replica | None:
-        """Return this node's replica of `group`. If there is none, reject the client requests `ids`
-        and return None.
+        """Return this node's replica of the Raft group `group`. If the node has none, queue an
+        error reply for each client request id in `ids`, and return None.
         """
         replica = self.replicas.get(group)
         if replica is None:

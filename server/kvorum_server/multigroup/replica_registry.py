@@ -231,7 +231,9 @@ class ReplicaRegistry:
         return replica <= known
 
     def _make_machine(self, group: GroupId, space: int) -> StateMachine:
-        """Return the state machine of `group`, stored under the key prefix of `space`."""
+        """Create the state machine for this node's replica of the Raft group `group`. The number
+        `space` selects the key prefix under which its data is kept in the storage engine.
+        """
         assert self.bootstrap is not None
         if group == CATALOG_GROUP:
             return CatalogMachine(

@@ -59,8 +59,9 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return how far this connection's watches on `group` have progressed, as (position in the
-        event history, highest watch id that the position applies to).
+        """Return the data for a progress notification about this connection's watches on the Raft
+        group `group`. It is a pair: the position in the event history that the watches have
+        reached, and the highest watch id that the notification covers.
 
         The result is a position, at most `end`, before which all of them have received every event,
         and the newest watch id to which that applies. A watch without a start revision that was

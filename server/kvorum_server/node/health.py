@@ -81,7 +81,9 @@ class Health:
         return ""
 
     def _incomplete(self) -> Iterator[str]:
-        """Yield a message for each group whose data this node should have but has not received."""
+        """Yield a readiness failure message for each Raft group that is assigned to this node but
+        whose data the node has not received yet.
+        """
         replicas = self._manager.replicas
         missing = self._wanted().difference(replicas)
         missing.update(

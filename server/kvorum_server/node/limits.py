@@ -173,8 +173,9 @@ def clamp(
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """Adjust the options in `config` to the limits `bounds`, in order. `nearest` is ``min`` for
-    upper limits and ``max`` for lower ones. Return the new config and a message for each change.
+    """Clamp the server options in `config` to the limits in `bounds`, applied in order. Pass
+    ``min`` as `nearest` for upper limits, and ``max`` for lower limits. Return the new config and
+    one message per changed value.
     """
     notes = []
     for bound in bounds:

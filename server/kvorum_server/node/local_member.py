@@ -89,8 +89,9 @@ class LocalMember:
     # --- Used by peer streams ---
 
     def introduction(self) -> LocalNode:
-        """Return this node's description (name, identity, cluster and so on) for peer handshakes.
-        It is sent to each peer, and the peer's own description is validated against it.
+        """Return the information about this node that it sends to each peer when they connect: its
+        name, id, cluster and so on. The node also compares each peer's handshake with this
+        information.
         """
         config, manager = self._config, self._manager
         directory = manager.directory
@@ -171,8 +172,8 @@ class LocalMember:
         ]
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """Return extra addresses to connect to, in case this node and another member have swapped
-        addresses.
+        """Return fallback peer addresses for the case that this node and another cluster member
+        have swapped addresses. `known` holds the members' stored addresses.
 
         The member whose address this node now uses may be at this node's old address.
         """
@@ -201,8 +202,8 @@ class LocalMember:
 
     @property
     def _is_bootstrapper(self) -> bool:
-        """Whether this node is the one that creates the new cluster. Exactly one of the initial
-        nodes does so, by writing the record of the initial members and settings.
+        """Whether this node is responsible for creating the new cluster. Exactly one initial node
+        has this task: it stores the cluster's first member list and settings.
         """
         named = None if self.joins else self._initial_cluster
         return named is not None and self._config.name == named.bootstrapper
@@ -250,8 +251,8 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Convert (name, address) pairs to Contact objects, the peers to connect to. Skip names that
-    are not in `identities`.
+    """Return a Contact (a peer to connect to) for each (node name, address) pair in `places`.
+    `identities` maps node names to node ids; a name that it lacks is skipped.
     """
     return tuple(
         Contact(address, name, identities[name]) for name, address in places if name in identities

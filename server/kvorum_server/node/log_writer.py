@@ -55,8 +55,8 @@ class LogWriter:
             self._write()
 
     def tick(self, now: float) -> None:
-        """Retry the appends to the write-ahead log that failed because the disk was full. If the
-        log is idle, append a record that states the position up to which it is synced.
+        """Do the periodic work of the write-ahead log. Retry appends that failed because the disk
+        was full. If the log is idle, append a record of how far the log has been synced to disk.
 
         That record (a *claim*) lets recovery distinguish an interrupted write from corruption of
         acknowledged data.
@@ -77,8 +77,8 @@ class LogWriter:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether the write-ahead log is idle: no write or sync is pending, and the record that
-        states its synced position has been written.
+        """Whether the write-ahead log has no work left. No write or sync is pending, and the log
+        already contains a marker of how far it has been synced to disk.
         """
         return self._has_claimed and not (self._is_syncing or self._writes)
 

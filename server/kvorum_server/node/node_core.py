@@ -259,7 +259,9 @@ class NodeCore:
     # --- Ticks ---
 
     def _skippable_ticks(self, effects: Effects) -> int:
-        """Return how many ticks the node may sleep through after it has produced `effects`."""
+        """Return how many upcoming timer ticks an idle node may skip, or 0 if the node is busy.
+        `effects` is the output of the batch of events that the node has just processed.
+        """
         if (
             effects.transitions
             or self._flush is not None
@@ -363,8 +365,8 @@ class NodeCore:
         self.peers.refresh()
 
     def _is_taken(self, address: str) -> bool:
-        """Return whether another cluster member uses `address`. Shortly after startup, also return
-        True if a member that is registered at `address` has not connected yet.
+        """Return whether another cluster member is running at `address`. Shortly after this node
+        starts, a member registered at `address` counts as running even if it has not connected yet.
         """
         for identity, (name, known) in self.manager.directory.addresses().items():
             if known == address and identity != self.manager.identity:
@@ -383,7 +385,9 @@ class NodeCore:
             self._log.warning("address taken", reason=f"{reason} in --advertise")
 
     def _warn_once(self, address: str) -> None:
-        """Warn if the advertised `address` conflicts with ``listen``, and about ignored options."""
+        """Log a warning if this node's advertised `address` conflicts with its listen address. Also
+        log one for each configured setting that does not take effect.
+        """
         if mismatch := address_warning(self.config, address):
             self._log.warning("known elsewhere", reason=mismatch)
         if self.manager.bootstrap is not None:

@@ -72,8 +72,8 @@ def stages(served: Served, now: float) -> dict[str, float]:
 
 
 def key_of(example: Submission | Query) -> str:
-    """Return the key of the request `example`, or the first key of its range, shortened for
-    logging. Return an empty string if the request has no key.
+    """Return the key to show in the slow request log for the request `example`, shortened if it is
+    long. For a range request, return its first key. Return an empty string if there is no key.
 
     >>> from kvorum_proto.command_pb2 import Get, Put
     >>> key_of(Query(get=Get(key=b"orders/7"))), key_of(Submission(put=Put(key=b"\\xff")))
