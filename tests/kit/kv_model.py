@@ -438,7 +438,7 @@ class Attempt:
         result.range.revision = self.revision()
         state = model.states[query.revision] if query.revision else self.state
         page(query, state, result, self.budget)
-        if model.level >= 5 and result.range.next_key and not query.range_end:
+        if model.level >= 5 and result.range.next_key and not (query.range_end or query.count_only):
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def spend(self) -> None:

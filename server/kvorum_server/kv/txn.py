@@ -116,8 +116,8 @@ class TxnExecution:
                 operations.increment(operation.increment, result, budget)
             case "range":
                 operations.range(operation.range, result, budget)
-                is_truncated_get = bool(result.range.next_key) and not operation.range.range_end
-                if is_truncated_get and self._level >= COMPLETE_GETS_LEVEL:
+                is_get = not operation.range.range_end and not operation.range.count_only
+                if is_get and result.range.next_key and self._level >= COMPLETE_GETS_LEVEL:
                     # A client would mistake the empty page for an absent key.
                     raise Rejection(
                         ErrorCode.LIMIT_EXCEEDED,

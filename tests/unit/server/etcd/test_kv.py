@@ -168,6 +168,16 @@ async def test_truncated_txn_read_sees_only_the_writes_before_it(tmp_path):
         assert past.count == len(past.kvs) == 2
 
 
+async def test_txn_reads_a_past_revision_after_a_full_page(tmp_path):
+    async with serving(tmp_path, **SMALL_PAGES) as served:
+        names = await fill(served, 6)
+        past = (await served.kv.put(names[0], "old")).revision
+        await served.kv.put(names[0], "new")
+        request = pb.TxnRequest(success=[get(**ALL), get(key=names[0], revision=past)])
+        whole, one = (each.response_range for each in (await served.etcd.Txn(request)).responses)
+        assert (keys(whole), one.kvs[0].value) == (names, b"old")
+
+
 async def test_txn_returns_values_that_exceed_one_page_together(tmp_path):
     async with serving(tmp_path) as served:
         names = await fill(served, 2, bytes(600_000))
