@@ -93,7 +93,7 @@ class Certificate:
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """The paths of a certificate and its related files."""
+    """The paths of a certificate, its private key, its CA certificate and its PKCS #12 bundle."""
 
     directory: Path
     stem: str

@@ -317,7 +317,10 @@ def describe_certificate(certificate: Certificate) -> str:
 
 
 def _print_issued(made: Made, days: int, password: str = "") -> None:
-    """Print the new files. `password` is that of the browser bundle, if there is one."""
+    """Print the paths of the newly issued certificate `made`.
+
+    If a PKCS #12 file for browsers was also created, `password` is the password of that file.
+    """
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}

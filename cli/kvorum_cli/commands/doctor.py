@@ -83,7 +83,11 @@ def _machine_problems(directory: Path) -> list[Problem]:
 
 
 def own_certificate_problems(path: Path, now: float) -> list[Problem]:
-    """Check the caller's certificate; the cluster reports only on node certificates."""
+    """Return the problems of the CLI's client certificate at `path`: unreadable, expiring or
+    expired.
+
+    The cluster cannot report these problems, because it checks only node certificates.
+    """
     if importlib.util.find_spec("cryptography") is None:
         return []
     from kvorum_cli.certificates import Certificate, read_certificates

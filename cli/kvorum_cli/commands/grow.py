@@ -89,7 +89,9 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
 
 
 async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[str]:
-    """Add, start and wait for the new nodes, and return their names."""
+    """Add and start nodes until the local cluster has `nodes` nodes. Wait until the data is
+    rebalanced, and return the names of the new nodes.
+    """
     known = await client.membership()
     members = {member.name for member in known.members}
     expected = {one.name for one in known.expected}

@@ -56,7 +56,9 @@ class Report:
 
     @classmethod
     def of(cls, plan: Plan, seconds: float, samples: Samples) -> Report:
-        """Build a report from the `samples` of a benchmark phase that lasted `seconds`."""
+        """Build a benchmark report from `samples`, the call timings and failures recorded over
+        `seconds`.
+        """
         latencies = Counter(nanoseconds // 1000 for nanoseconds in samples.latencies_ns())
         return cls(plan, seconds, latencies, samples.failures)
 

@@ -444,7 +444,7 @@ async def await_change(
 
 
 async def _reasons(client: AsyncClient) -> str:
-    """Return a message that explains why membership changes have not finished yet.
+    """Return why the membership changes have not finished yet, as one line of text.
 
     The message lists the reason that the leader of each affected Raft group reports.
     """

@@ -123,7 +123,10 @@ def json_ring(view: RingView) -> dict[str, object]:
 
 
 def json_partition(part: PartitionView) -> dict[str, object]:
-    """Return the JSON form of a partition, with hex tokens because many parsers lack int64."""
+    """Return a partition's key hash range, leader and replicas for JSON output.
+
+    The hashes are hex strings, because many JSON parsers cannot represent 64-bit integers.
+    """
     return {
         "group": part.group,
         "token_first": f"{part.token_first:016x}",

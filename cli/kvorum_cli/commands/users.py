@@ -383,8 +383,10 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise Stop if enabling authentication would lock out the user who runs this command, or would
-    give other users more permissions.
+    """Raise Stop if it is unsafe to enable authentication.
+
+    It is unsafe if the user who runs this command would be locked out, or if other users would gain
+    permissions.
     """
     accounts = await client.accounts()
     if admin is not None:

@@ -45,7 +45,9 @@ def verify() -> None:
 
 
 def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> None:
-    """Print the comparisons. Raise Stop unless all states are known to be equal."""
+    """Print, for each Raft group, whether its replicas store the same data. Raise Stop if replicas
+    differ, or if too few of them responded.
+    """
     if as_json:
         write_json({"groups": [asdict(comparison) for comparison in found]})
     else:

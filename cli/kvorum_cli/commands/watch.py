@@ -31,7 +31,7 @@ STANDARD_OUTPUT = 1
 
 
 class Place(Number):
-    """A click type for the position at which a watch starts.
+    """A click type for the revision from which ``kvorum watch`` starts.
 
     The value is a revision, or a JSON object with one revision per partition.
     """
@@ -188,7 +188,9 @@ def variable(key: bytes) -> str:
 
 @contextmanager
 def ending_with_reader() -> Iterator[None]:
-    """Abort the block with OutputClosed when the reader of the output pipe exits."""
+    """Interrupt the ``with`` block with OutputClosed if standard output is a pipe and the program
+    that reads it exits.
+    """
     loop, body = asyncio.get_running_loop(), asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
     has_left = False

@@ -90,8 +90,11 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Acquire a lock or a queue job by entering the context manager `taking`. Then save the
-        current addresses of the cluster members, and yield the lock or job.
+        """Enter the context manager `taking`, which acquires a lock or a queue job, and yield that
+        lock or job.
+
+        The stored addresses of the cluster members are refreshed after the acquisition, because
+        waiting for it may take long.
         """
         async with self.following(client), taking as held:
             await self.refresh(client)

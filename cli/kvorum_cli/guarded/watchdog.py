@@ -48,7 +48,8 @@ def new_marker() -> str:
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """Terminate process group `group` when a deadline passes or `pipe` closes.
+    """Run the watchdog: terminate process group `group` when its deadline passes, or when the
+    parent process closes `pipe`.
 
     The parent process sends deadlines on `pipe`, and each replaces the previous one. Return the
     watchdog's exit code: OVERDUE if the deadline passed, else 0.

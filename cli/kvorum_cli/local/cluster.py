@@ -215,7 +215,9 @@ class LocalCluster:
 
     @property
     def data_option(self) -> str:
-        """The ``--data`` option that selects this cluster, or "" for the default directory."""
+        """The text `` --data DIRECTORY`` to append to a suggested shell command, or "" if this
+        cluster is in the default directory.
+        """
         return "" if self.directory == Path(DATA_DEFAULT) else f" --data {as_typed(self.directory)}"
 
     @classmethod
@@ -301,8 +303,8 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Grow the local cluster to a total of `nodes` nodes, and start those of `newcomers` that
-        are not running yet.
+        """Extend the local cluster's node list to `nodes` nodes. Then start each node in
+        `newcomers` that is not running yet.
 
         Raise Stop on failure.
         """
@@ -311,7 +313,8 @@ class LocalCluster:
         self.start(node for node in newcomers if node.name not in running)
 
     def forget(self, node: LocalNode) -> None:
-        """Drop a node that was removed from the cluster.
+        """Delete `node` from ``cluster.json`` and rename its data directory. Call this after the
+        node's cluster membership has been removed.
 
         The name of a joined node can be reused. Initial members stay in ``--initial-cluster``.
         """
@@ -321,8 +324,8 @@ class LocalCluster:
         self._save()
 
     def exclude_lost_nodes(self) -> list[str]:
-        """Remove from this local cluster the nodes that were declared lost when it was recovered
-        from a loss of quorum, and return their names.
+        """Remove the nodes that ``recover --force-new-cluster`` excluded from this local cluster's
+        node list. Return their names.
 
         Raise Stop if one of them is still running.
         """
@@ -348,7 +351,9 @@ class LocalCluster:
         return left_out
 
     def _move_aside(self, node: LocalNode, why: str) -> None:
-        """Rename the data directory of `node`, and remove the node from the cluster's node list."""
+        """Remove `node` from the local cluster's node list. Keep its data by renaming its directory
+        to ``NAME.WHY-NUMBER``.
+        """
         data = self.directory / node.name
         number = 1
         while (aside := self.directory / f"{node.name}.{why}-{number}").exists():
@@ -386,7 +391,7 @@ class LocalCluster:
             raise _cannot_write(self.directory, error) from None
 
     def _certify(self) -> None:
-        """Issue the local cluster's missing TLS certificates, and write ``client.env``.
+        """Issue any TLS certificates that the local cluster still needs, and write ``client.env``.
 
         That file is a shell script with the connection settings for clients. If TLS is off, only
         delete the file.

@@ -175,7 +175,7 @@ def _dead(cluster: LocalCluster, views: Sequence[NodeView]) -> list[NodeView]:
 
 
 def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
-    """Return the error for a cluster that started only partly or not at all."""
+    """Return the error that ``kvorum up`` reports if some or all nodes failed to start."""
     running = ", ".join(node.name for node in cluster.running())
     dead = _dead(cluster, views)
     if dead:

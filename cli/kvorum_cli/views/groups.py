@@ -54,7 +54,9 @@ def names_of(statuses: Sequence[NodeStatus]) -> dict[int, str]:
 
 
 def group_table(target: Console, statuses: Sequence[NodeStatus]) -> Table:
-    """Return the group table, with log details if there is only one partition."""
+    """Return a table with one row per Raft group. It shows terms and log indexes if the cluster has
+    one partition, and otherwise each group's replicas.
+    """
     groups = known_groups(statuses)
     if sum(group.group != CATALOG_GROUP for group in groups) <= 1:
         return side_by_side(target, LOG_COLUMNS, list(map(log_row, groups)))
@@ -125,7 +127,7 @@ def _title(group: GroupStatus) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A membership change of one group.
+    """A change of one Raft group's replicas that is in progress: the nodes being added and removed.
 
     `caught_up` is the fraction of the log that the slowest new replica has, or None if no replica
     is being added.

@@ -142,7 +142,9 @@ def node_row(view: NodeView) -> tuple[str, ...]:
 
 
 def node_table(views: Iterable[NodeView]) -> Table:
-    """Return the node table."""
+    """Return a table with one row per node: its address, role, Raft progress, disk use and
+    health.
+    """
     table = table_of(
         "NODE", "ADDRESS", "ROLE", ">TERM", ">COMMIT", ">APPLIED", ">LAG", ">DISK", "STATE"
     )

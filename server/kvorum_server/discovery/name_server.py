@@ -99,7 +99,7 @@ class NameServer:
         return self._or_none(lambda: self._answers.answer(query, self._view(), over_tcp=True))
 
     def _or_none(self, answer: Callable[[], bytes]) -> bytes | None:
-        """Call `answer` to build a DNS response, and return that response. If the call raises an
+        """Return the DNS response that the function `answer` builds. If `answer` raises an
         exception, count the query as malformed and return None.
 
         Every exception is caught, so that no datagram can stop the node. Tests check that only
@@ -161,7 +161,9 @@ class TcpConnection(asyncio.Protocol):
         self._answer_next()
 
     def _answer_next(self) -> None:
-        """Answer one buffered query. Reading stays paused until no complete query remains."""
+        """Answer the next DNS query in the receive buffer. Resume reading from the socket only if
+        the buffer holds no complete query.
+        """
         if self._transport.is_closing():
             return
         length = int.from_bytes(self._received[:LENGTH_BYTES], "big")

@@ -14,7 +14,7 @@ from ipaddress import IPv6Address
 
 @dataclass(slots=True)
 class Counts:
-    """The number of queries since startup, by outcome."""
+    """The numbers of DNS queries since startup that were answered, rate-limited or malformed."""
 
     answered: int = 0
     limited: int = 0
@@ -75,7 +75,8 @@ class RateLimit:
 
 
 def network_of(source: str) -> str:
-    """Return the network that `source` is rate-limited under: its IPv4 /24 or its IPv6 /56.
+    """Return the IPv4 /24 or IPv6 /56 network of the address `source`. All addresses in one network
+    share a rate limit.
 
     >>> network_of("192.0.2.77"), network_of("::ffff:192.0.2.77"), network_of("2001:db8:0:1234::1")
     ('192.0.2', '192.0.2', '2001:0db8:0000:12')

@@ -98,7 +98,9 @@ class Records:
         return name in self._by_name
 
     def find(self, name: Name, kind: RdataType) -> list[bytes]:
-        """Return the records of `name` with type `kind`, in member order."""
+        """Return the encoded DNS records of `name` with type `kind`, in the order of the cluster's
+        member list.
+        """
         return self._by_name.get(name, {}).get(kind, [])
 
     def _add_node(self, node: KnownNode, *, leads: bool) -> None:

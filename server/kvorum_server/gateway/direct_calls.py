@@ -56,7 +56,8 @@ CANCELLED_SECONDS: Final = 2.0
 
 
 class Requester:
-    """The state shared by all ``kvorum.v1.Store`` calls of one user on one connection.
+    """The context for serving one user's key-value API (``kvorum.v1.Store``) calls on one
+    connection.
 
     It holds the user's identity and the parts of the gateway that serve those calls.
     """
@@ -85,8 +86,9 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the client library's request sender for this user. Raise ClientClosed if the node
-        is stopping and the user has no open client.
+        """Return the client library's ``Caller``, which sends this user's requests to the cluster.
+
+        Raise ClientClosed if the node is stopping and has no open client for the user.
         """
         return self.clients.get(self._key, self.identity).caller
 
@@ -117,14 +119,15 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Send this call's request to the cluster through `caller`, the client library's request
-        sender for this user. `caller` must already know which keys belong to which partition.
+        """Send this call's request to the cluster through the client library's `caller`.
+
+        `caller` must already have loaded the mapping from keys to partitions.
         """
 
     @abstractmethod
     def _forward(self, error: wire.Error) -> None:
-        """Send the request through the client library, after this node's replica has failed it with
-        `error`.
+        """Retry the request through the client library, which can reach other nodes. `error` is the
+        failure that this node's replica returned.
         """
 
     def _is_ready(self, caller: Caller) -> bool:
@@ -156,7 +159,9 @@ class DirectCall(ABC):
         """Handle the notification that the connection can send again. The default does nothing."""
 
     def cancelled(self) -> None:
-        """Abandon the request. If it was already sent, it counts as in flight until answered."""
+        """Stop serving the cancelled gRPC call. A request that was already sent to the cluster
+        still counts against the limit on calls in flight until it is answered or times out.
+        """
         if self._is_local:
             return
         request = self._request
@@ -181,14 +186,16 @@ class DirectCall(ABC):
         self._call.respond(response.SerializeToString())
 
     def set_exception(self, error: KvorumError) -> None:
-        """End the call with the status for `error`."""
+        """End the gRPC call with the status code that corresponds to `error`."""
         self._release()
         self._finish(error)
 
     # --- LocalRequest ---
 
     def rejected(self, error: wire.Error) -> None:
-        """Retry through the client library, after the local replica has failed with `error`."""
+        """Handle the `error` that this node's replica returned, by retrying the request through the
+        client library. A permission error ends the call instead.
+        """
         self._is_local = False
         try:
             if self._call.is_over:
@@ -280,18 +287,24 @@ class DirectRead(DirectCall):
 
     @abstractmethod
     def _decoder(self) -> Decoder[Any]:
-        """Return the decoder whose output the client library passes to ``set_result``."""
+        """Return the decoder that converts the cluster's reply to this read into the argument of
+        ``set_result``.
+        """
 
     @abstractmethod
     def _restarted(self) -> "DirectRead":
-        """Return a new handler for the same call."""
+        """Return a new handler for the same gRPC call, so that the read can be run again."""
 
     @abstractmethod
     def succeeded(self, result: bytes) -> None:
-        """Respond to the call with `result`, the encoded Result from this node's replica."""
+        """Send the gRPC response for a read that this node's replica has served. `result` is the
+        replica's serialized ``Result`` message.
+        """
 
     def _read(self, message: bytes, key: bytes, query: wire.Query, is_stale: bool) -> None:
-        """Send `query`, the get of `key` that the request `message` requires."""
+        """Start reading `key` by sending `query` to this node's replica if possible, and otherwise
+        through the client library. `message` is the original gRPC request.
+        """
         requester = self._requester
         self._message, self._query = message, query
         if requester.origin:
@@ -310,8 +323,8 @@ class DirectRead(DirectCall):
         self._dispatch(caller, request)
 
     def _respond(self, response: bytes) -> None:
-        """Send the encoded `response`. If the connection has too much unsent data, discard the
-        response instead, and repeat the Get once there is capacity.
+        """Send the serialized `response` to the gRPC client. If the connection has too much unsent
+        data, discard `response`, and read the key again once the connection can send.
         """
         call, self._is_local = self._call, False
         if call.is_over or call.can_respond(len(response)):
@@ -351,7 +364,9 @@ class GetCall(DirectRead):
         return GetCall(self._requester, self._call)
 
     def succeeded(self, result: bytes) -> None:
-        """Respond to the call with `result`, the encoded Result from this node's replica."""
+        """Send the ``Get`` response contained in `result`, the serialized ``Result`` message from
+        this node's replica.
+        """
         self._respond(payload_of(result))
 
     def set_result(self, response: Message) -> None:
@@ -371,10 +386,16 @@ class DirectWrite(DirectCall):
 
     @abstractmethod
     def _applied(self, result: bytes) -> None:
-        """Respond to the call with `result`, the encoded Result from this node's replica."""
+        """Send the gRPC response for a write that this node's replica has applied. `result` is the
+        replica's serialized ``Result`` message.
+        """
 
     def _write(self, message: bytes, command: wire.Submission) -> None:
-        """Send `command`, the only one in ``_batch``, which the request `message` requires."""
+        """Send the write `command` to the cluster. `message` is the gRPC request from which it was
+        built.
+
+        `command` must be the only command in ``_batch``.
+        """
         self._size_bytes = len(message)
         if self._requester.origin:
             command.origin = self._requester.origin
@@ -401,7 +422,9 @@ class DirectWrite(DirectCall):
         super()._dispatch(caller, request)
 
     def succeeded(self, result: bytes) -> None:
-        """Complete the call with `result`, the encoded Result from this node's replica."""
+        """Record that this node's replica has applied the write, and respond to the gRPC client.
+        `result` is the replica's serialized ``Result`` message.
+        """
         command, self._is_local = self._request, False
         assert isinstance(command, CommandCall)
         if command.session is not None:
@@ -484,7 +507,9 @@ class WriteCall(DirectWrite):
             self._call.respond(payload_of(result))
 
     def set_result(self, response: Message) -> None:
-        """Send `response`. If it has truncated txn reads, fetch the rest of them first."""
+        """Send `response` to the gRPC client. If it is a ``Txn`` result whose reads were truncated,
+        fetch the missing data first.
+        """
         request = self._request
         if self._key is None and request is not None and not self._call.is_over:
             assert isinstance(response, wire.TxnResult)
@@ -504,7 +529,9 @@ class WriteCall(DirectWrite):
         self._call.respond(response.SerializeToString())
 
     def set_exception(self, error: KvorumError) -> None:
-        """End the call with the status for `error`."""
+        """End the gRPC call with the status code that corresponds to `error`. If the write's
+        outcome is unknown and it has a request id, advise the client to retry with that id.
+        """
         if self._has_request_id and isinstance(error, UnknownOutcome) and not self._is_done:
             error = UnknownOutcome(f"{error}; retry it with the same request_id")
         super().set_exception(error)

@@ -49,8 +49,8 @@ WATCH = "KV/Watch"
 
 
 class LocalNode(Protocol):
-    """The parts of this process's ``NodeCore`` that are needed to serve
-    ``kvorum.v1.Store`` calls.
+    """The interface through which the gRPC key-value API (``kvorum.v1.Store``) uses the node in
+    this process. ``NodeCore`` implements it.
     """
 
     config: Config
@@ -60,7 +60,7 @@ class LocalNode(Protocol):
     watches: WatchStreams
 
     def post(self, event: Event, /) -> None:
-        """Queue `event` for the node's next turn."""
+        """Queue `event` for the node to process in its next batch of events."""
         ...
 
 
@@ -171,7 +171,9 @@ class Gateway:
     # --- Calls ---
 
     def requester(self, caller: RemoteCaller) -> Requester:
-        """Return the state with which to serve the calls of `caller`, an authorized client."""
+        """Create the ``Requester`` for the authorized client `caller`. It holds the user's identity
+        and the shared objects needed to serve the client's calls.
+        """
         # A command's origin is stored in the log, so it is omitted where nothing can use it.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
         return Requester(
@@ -214,7 +216,9 @@ class Gateway:
         message: bytes,
         context: TaskCall,
     ) -> None:
-        """Serve a streaming call until it ends or the caller's credentials become invalid."""
+        """Run the handler `serve` for a streaming gRPC call. Interrupt the call if the caller's
+        credentials become invalid.
+        """
 
         def interrupt(error: Error | None) -> None:
             if error is None:

@@ -91,5 +91,5 @@ class Limits:
             raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
 
     def end_call(self, connection: str) -> None:
-        """Stop counting one finished unary call of `connection` as in flight."""
+        """Decrement the number of unary calls that `connection` has in flight."""
         self._calls.release(connection, 1)

@@ -30,7 +30,9 @@ class LocalRequest(Protocol):
     """A gRPC call that waits for the result of its query or command from a replica on this node."""
 
     def succeeded(self, result: bytes) -> None:
-        """Handle an encoded Result that is not an error."""
+        """Handle the success of this request. `result` is the serialized ``Result`` message from
+        this node's replica.
+        """
         ...
 
     def rejected(self, error: Error) -> None:
@@ -40,12 +42,16 @@ class LocalRequest(Protocol):
         ...
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether to stop waiting for the local replica."""
+        """Return whether this request has waited too long for this node's replica at time `now`. If
+        so, it is retried through the client library.
+        """
         ...
 
 
 class Batch:
-    """The queries and commands of one user for one partition, with their request ids."""
+    """One user's reads and writes, with their request ids, that are passed to a partition's replica
+    together.
+    """
 
     def __init__(self) -> None:
         self.query_ids: list[int] = []
@@ -105,8 +111,8 @@ class LocalRequests:
     def add_command(
         self, request: LocalRequest, group: int, encoded: bytes, user: Identity | None
     ) -> None:
-        """Queue a command for this node's replica of `group`. `encoded` is a CommandBatch that
-        holds only this command.
+        """Queue a write for this node's replica of the Raft group `group`. `encoded` is the write,
+        serialized as a ``CommandBatch`` message with one command.
         """
         batch = self._batch(group, user)
         batch.command_ids.append(self._register(request))
@@ -174,7 +180,9 @@ class LocalRequests:
                 request.rejected(error)
 
     def close(self) -> None:
-        """Hand the pending requests to the client library, which fails them when it is closed."""
+        """Stop waiting for this node's replicas at shutdown. Each pending request is retried
+        through the client library, and fails when that library is closed.
+        """
         self._batches.clear()
         self._reject(list(self._pending), Error(code=UNCERTAIN))
         if self._timer is not None:

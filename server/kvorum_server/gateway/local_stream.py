@@ -56,7 +56,9 @@ class LocalStream:
         return self._frames.popleft()
 
     def deliver_to(self, consumer: Callable[[bytes], None] | None) -> None:
-        """Call `consumer` with each frame from the node, instead of queuing it for ``read``."""
+        """Register the callback `consumer` to receive this stream's incoming frames. If `consumer`
+        is None, the frames are queued for ``read``.
+        """
         self._consumer = consumer
         self._deliver_soon()
 

@@ -43,13 +43,18 @@ class ForwardingCaller(Caller):
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue `query`, tagged with the address of the client that the current task serves."""
+        """Queue the read request `query`. Its ``origin`` field is set to the address of the client
+        that originally made the request, for the audit log.
+        """
         query.origin = ORIGIN.get()
         return super().start_query(route, query, decoder, timeout)
 
 
 class NodeClient(AsyncClient):
-    """A client that connects with ``dial`` and ignores the process's environment variables."""
+    """The ``AsyncClient`` with which a node sends requests to the cluster on behalf of one user.
+
+    It opens connections with the function ``dial``, and ignores environment variables.
+    """
 
     _variables: Mapping[str, str] = {}
 

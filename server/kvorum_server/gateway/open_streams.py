@@ -58,7 +58,9 @@ class OpenStreams:
                 del self._calls[key]
 
     def begin_shutdown(self) -> None:
-        """End the calls that would never finish, so that their clients resume on another node."""
+        """End the calls that run indefinitely, such as watches, so that their clients resume on
+        another node.
+        """
         self._is_stopping = True
         for calls in list(self._calls.values()):
             for interrupt, is_endless in list(calls.items()):
@@ -66,7 +68,9 @@ class OpenStreams:
                     interrupt(None)
 
     def close(self) -> None:
-        """End the calls that would never finish, and stop checking credentials."""
+        """End the calls that run indefinitely, such as watches, and stop the periodic check of
+        callers' credentials.
+        """
         self.begin_shutdown()
         if self._timer is not None:
             self._timer.cancel()
@@ -91,7 +95,10 @@ class OpenStreams:
             self._timer = loop.call_later(CREDENTIALS_CHECK_SECONDS, self._check_periodically)
 
     def _check_periodically(self) -> None:
-        """Detect expired tokens, which involve no change of the accounts."""
+        """End the calls whose tokens have expired, and schedule the next check.
+
+        A timer is needed because a token can expire without any change to users or roles.
+        """
         self._timer = None
         self.check_credentials()
         self._schedule_check()

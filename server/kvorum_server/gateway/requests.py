@@ -24,7 +24,8 @@ RESPONSE_SECONDS_MAX: Final = 1.0
 
 
 def cluster_timeout(remaining: float | None) -> float:
-    """Return the timeout for an internal request: slightly less than the call's `remaining` time.
+    """Return the timeout, in seconds, for forwarding a gRPC call to the cluster. It is slightly
+    less than `remaining`, the time until the call's deadline.
 
     The difference lets the caller receive the error in time, even from a busy node.
 
@@ -38,7 +39,9 @@ def cluster_timeout(remaining: float | None) -> float:
 
 
 def parse(kind: type[M], request: bytes) -> M:
-    """Parse a request. Raise InvalidRequest if it is malformed or has unknown fields."""
+    """Parse the bytes `request` as a protobuf message of type `kind`. Raise InvalidRequest if the
+    message is malformed or has unknown fields.
+    """
     try:
         message = kind.FromString(request)
     except DecodeError:
@@ -62,7 +65,9 @@ def checked_key(key: bytes) -> bytes:
 
 
 def get_query(request: api.GetRequest, is_stale: bool) -> wire.Query:
-    """Return the query for a Get."""
+    """Convert the gRPC ``GetRequest`` `request` to the internal ``Query`` message. If `is_stale` is
+    set, the query allows a stale read.
+    """
     query = wire.Query()
     query.get.key = checked_key(request.key)
     if request.revision:

@@ -168,7 +168,7 @@ def _page_timeout(context: TaskCall) -> float:
 
 
 def _split(items: Iterable[Item]) -> Iterator[list[wire.Item]]:
-    """Convert key-value `items` to protobuf messages, and yield them in lists that each hold about
+    """Yield the key-value `items` as lists of protobuf messages. Each list holds about
     MESSAGE_BYTES of keys and values.
     """
     part: list[wire.Item] = []
@@ -206,8 +206,8 @@ def _puts_message(items: list[wire.Item]) -> Message:
 async def serve_lease_call(
     name: str, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
 ) -> None:
-    """Serve the lease call `name`, one of ``LEASE_METHODS``. Its request is sent to every
-    partition.
+    """Serve a gRPC lease call, such as ``LeaseKeepAlive``, by sending its request to every
+    partition. `name` is the method's key in ``LEASE_METHODS``.
     """
     kind, method = LEASE_METHODS[name]
     requester.limits.start_call(requester.connection, len(message), name == "LeaseKeepAlive")

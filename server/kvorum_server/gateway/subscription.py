@@ -37,7 +37,9 @@ def has_current_replica(manager: ReplicaManager, group: int) -> bool:
 
 
 class EventBatch:
-    """Consecutive events of one partition. ``encoded`` is their form for subscribers."""
+    """Consecutive watch events of one partition. ``encoded`` holds the same events, serialized for
+    sending to clients.
+    """
 
     def __init__(self, events: list[WatchEvent], encoded: bytes) -> None:
         self.events = events
@@ -65,7 +67,9 @@ class EventEncoder:
         return EventBatch(events, self._encode(events))
 
     def split(self, batch: EventBatch, count: int) -> tuple[EventBatch, EventBatch]:
-        """Return the first `count` events of `batch` and the others. Callers share the result."""
+        """Split `batch` into two batches after its first `count` events. The result is cached in
+        `batch`, so that other subscribers can reuse it.
+        """
         parts = batch.parts.get(count)
         if parts is None:
             parts = self.batch_of(batch.events[:count]), self.batch_of(batch.events[count:])
@@ -73,8 +77,8 @@ class EventEncoder:
         return parts
 
     def shared_batch_of(self, watch_events: bytes) -> EventBatch:
-        """Decode the WatchEvents message `watch_events` into an EventBatch. Calls with the same
-        bytes in one event loop iteration share the result.
+        """Decode the serialized ``WatchEvents`` message `watch_events` into an ``EventBatch``. The
+        result is cached until the end of the event loop iteration.
         """
         batch = self._recent.get(watch_events)
         if batch is None:
@@ -89,8 +93,8 @@ class Subscriber(Protocol):
     """Receives the events of a subscription."""
 
     def can_accept(self, size: int) -> bool:
-        """Return whether this subscriber can accept `size` bytes of events now. After False, the
-        subscription stops delivering events until it is attached again.
+        """Return whether this subscriber can accept `size` bytes of watch events now. Returning
+        False pauses delivery until ``Subscription.attach`` is called.
         """
         ...
 
@@ -106,8 +110,10 @@ class Subscriber(Protocol):
 
 
 class Position:
-    """How far a watch has progressed in one partition. All events before ``revision`` have been
-    delivered, and so have the first ``seen`` events of that revision.
+    """The progress of a watch in one partition.
+
+    All events before ``revision`` have been delivered. ``seen`` is the number of delivered events
+    that have exactly that revision.
     """
 
     def __init__(self, group: int, revision: int) -> None:
@@ -128,29 +134,37 @@ class Position:
 
 
 class ProgressListener:
-    """A ``Promise`` that calls `wake` when another node has reported the progress of a watch."""
+    """A future-like object that calls `wake` when a watch progress notification arrives from
+    another node.
+    """
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
         self.is_waiting = False
 
     def done(self) -> bool:
-        """Return whether no report is expected."""
+        """Return True unless a request for a watch progress notification is pending."""
         return not self.is_waiting
 
     def set_result(self, result: object, /) -> None:
-        """Schedule the callback, because the report has arrived or its stream has ended."""
+        """Schedule the ``wake`` callback, because a watch progress notification has arrived or the
+        watch stream has ended.
+        """
         self.is_waiting = False
         asyncio.get_running_loop().call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Schedule the callback, because the report will not arrive."""
+        """Schedule the ``wake`` callback, because the request for a watch progress notification has
+        failed.
+        """
         self.set_result(None)
 
 
 class Relay:
-    """Watches one partition through the client library, so that any node can supply the events. It
-    implements ``Promise`` so that the library can notify it of new events.
+    """Receives one partition's watch events from any node, by using the client library.
+
+    It implements the library's future-like ``Promise`` interface, through which it is notified of
+    new events.
     """
 
     def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
@@ -172,7 +186,9 @@ class Relay:
         return self._is_woken
 
     def set_result(self, result: object, /) -> None:
-        """Wake the subscription, because the client library has received watch events."""
+        """Schedule the ``wake`` callback. The client library calls this method when it has received
+        watch events.
+        """
         self._is_woken, self._woken_at = True, self._pump.loop.time()
         self._pump.loop.call_soon(self._wake)
 
@@ -181,7 +197,9 @@ class Relay:
         self.set_result(None)
 
     def take(self) -> list[WatchEvent]:
-        """Remove and return the next received events, if any. Raise the error of a failed watch."""
+        """Remove and return the next buffered watch events, or an empty list. If the watch has
+        failed and no events remain, raise its error.
+        """
         self._is_woken = False
         reader, events = self._reader, list[WatchEvent]()
         floor = reader.size_bytes - RELAYED_BATCH_BYTES
@@ -202,8 +220,10 @@ class Relay:
         return 0 if self._reader.events else feed.revision
 
     def request_progress(self, delay_seconds: float) -> None:
-        """Request a progress notification after `delay_seconds`, unless one is already expected.
-        The subscription is woken when it arrives.
+        """After `delay_seconds`, ask the node that serves this watch which revision it has reached.
+        Do nothing if such a request is already pending.
+
+        The ``wake`` callback is called when the reply arrives.
         """
         if not self._listener.is_waiting:
             self._listener.is_waiting = True
@@ -283,7 +303,11 @@ class Subscription:
         self._relays.clear()
 
     def request_progress(self) -> None:
-        """Have ``positions`` updated and `on_progress` called soon. Do nothing while detached."""
+        """Request a progress notification for each watched partition. The replies update
+        ``positions`` and trigger the `on_progress` callback.
+
+        Do nothing while event delivery is stopped by :meth:`detach`.
+        """
         for position in self.positions:
             if position in self._relays:
                 self._relays[position].request_progress(0)
@@ -298,8 +322,8 @@ class Subscription:
             position.advance(relay.next_revision())
 
     def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
-        """Switch the watch back to this node's replicas if a partition that is watched through
-        another node now has an up-to-date replica here.
+        """Restart the watch on this node's replicas if that has become possible for a partition
+        whose events currently come from another node.
 
         `is_current` receives a partition's group number. The other nodes may have lost theirs.
         """

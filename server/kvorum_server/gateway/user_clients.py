@@ -27,8 +27,9 @@ def key_of(identity: Identity | None) -> ClientKey:
 
 
 class UserClients:
-    """Keeps a client library instance per user. It creates them on demand with ``create``, and
-    closes the least recently used idle ones.
+    """A cache of one ``NodeClient`` per user, with which the node sends that user's requests.
+
+    Clients are created on demand with ``create``. The least recently used idle ones are closed.
     """
 
     def __init__(self, create: Callable[[Identity | None], NodeClient]) -> None:
@@ -39,9 +40,11 @@ class UserClients:
         self._is_closed = False
 
     def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
-        """Return the client library instance for the user `identity`, cached under `key`. It may be
-        closed at the next ``await``. Raise ClientClosed if one must be created while the node is
-        stopping.
+        """Return the client for the user `identity` from the cache entry `key`, creating it if
+        needed.
+
+        An idle client may be closed at the next ``await``. Raise ClientClosed if the user has no
+        client yet and the node is stopping.
         """
         client = self._clients.get(key)
         if client is None:
@@ -57,8 +60,10 @@ class UserClients:
 
     @contextlib.contextmanager
     def using(self, identity: Identity | None) -> Iterator[NodeClient]:
-        """Yield the client library instance for the user `identity`, and keep it open during the
-        ``with`` block. Raise ClientClosed if one must be created while the node is stopping.
+        """Yield the cached client for the user `identity`, and keep it open during the ``with``
+        block.
+
+        Raise ClientClosed if the user has no client yet and the node is stopping.
         """
         client = self.get(key_of(identity), identity)
         self._in_use[client.caller] += 1
@@ -68,8 +73,8 @@ class UserClients:
             self._release(client.caller)
 
     def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
-        """Keep the client library instance that owns the request sender `caller` open until `task`
-        has ended, even if it is idle.
+        """Prevent the cached client that `caller` belongs to from being closed as idle until `task`
+        has ended.
         """
         self._in_use[caller] += 1
         task.add_done_callback(lambda _: self._release(caller))

@@ -26,7 +26,8 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _encode_resume(group: int, revision: int) -> bytes:
-    """Encode a ``Changes`` message that holds only the resume revision of `group`.
+    """Serialize a watch response (``Changes``) without events. It only tells the client to resume
+    partition `group` at `revision`.
 
     Such messages can be concatenated, because protobuf parses the result as one message.
     """

@@ -26,7 +26,9 @@ class ActivityLog:
         self._syncs = list(instruments.syncs.counts)
 
     def update(self, now: float) -> None:
-        """Close the current interval if it has elapsed."""
+        """If INTERVAL_SECONDS have passed, store the request counts and latencies of that period
+        and start a new sampling interval.
+        """
         seconds = now - self._started_at
         if seconds < INTERVAL_SECONDS:
             return
@@ -45,7 +47,9 @@ class ActivityLog:
         self._started_at, self._counts, self._refused, self._syncs = now, counts, refused, syncs
 
     def recent(self, now: float) -> list[Activity]:
-        """Return the completed intervals, oldest first."""
+        """Return the request counts and latencies of the recent sampling intervals, oldest
+        first.
+        """
         for ended_at, activity in self._intervals:
             activity.ended_seconds_ago = now - ended_at
         return [activity for _, activity in self._intervals]

@@ -58,7 +58,9 @@ def error_response(failure: Failure) -> web.Response:
 
 
 def _stream_error(failure: Failure) -> bytes:
-    """Return the last line of a stream that fails after its HTTP status has been sent."""
+    """Encode `failure` as the final JSON line of a streaming response. This is needed when the HTTP
+    status has already been sent.
+    """
     status = _http_status(failure)
     error = {
         "grpc_code": failure.status.value,
@@ -79,7 +81,9 @@ def _compact(document: object) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """The message types of a method, and the maximum size of one request message as JSON."""
+    """The request and response types of an etcd API method, and the maximum size of one JSON
+    request.
+    """
 
     request: type[Message]
     response: type[Message]
@@ -89,7 +93,9 @@ class Signature:
 
 
 class JsonExchange:
-    """Implements ``Exchange`` for the HTTP `request`. Its buffers count against `budget`.
+    """Reads the JSON requests and writes the JSON responses of one etcd API call over HTTP.
+
+    It implements ``Exchange``. Its buffers count against the memory limit `budget`.
 
     Create it in the request's handler, and call :meth:`close` before the handler returns.
     """
@@ -184,7 +190,9 @@ class JsonExchange:
             await self._has_capacity.wait()
 
     async def finish(self, failure: Failure | None) -> web.StreamResponse:
-        """Send the queued messages and then `failure`, if any. Return the handler's response."""
+        """Complete the HTTP response: send the queued messages, followed by the error `failure` if
+        there is one. Return the response object for aiohttp.
+        """
         try:
             if self._writer is not None:
                 await asyncio.wait_for(self._writer, TRANSFER_SECONDS)
@@ -220,7 +228,9 @@ class JsonExchange:
             self._writer = None
 
     async def _encode(self, message: bytes) -> AsyncIterator[bytes]:
-        """Yield the JSON form of `message`. Only the last part is smaller than PART_BYTES."""
+        """Convert the serialized protobuf response `message` to JSON, and yield it in chunks. Every
+        chunk except the last has at least PART_BYTES bytes.
+        """
         part = bytearray()
         for text in encode_response(self._signature.response.FromString(message)):
             part += text.encode()
@@ -247,7 +257,9 @@ class JsonExchange:
         self._account()
 
     def _account(self) -> None:
-        """Report the size of this call's buffers to the budget, which may evict any call."""
+        """Update this call's share of the node's memory limit for requests. If the limit is
+        exceeded, this call or another one may be aborted.
+        """
         size = 0 if self._is_closed else self._splitter.buffered_bytes + self._unsent_bytes
         held, self._held_bytes = self._held_bytes, size
         if size < held:
@@ -257,13 +269,17 @@ class JsonExchange:
             self._budget.grow(self, size - held, asyncio.get_running_loop().time())
 
     def evict(self) -> None:
-        """Disconnect the client, which cancels the request's handler."""
+        """Abort this call's HTTP connection to free its memory. This cancels the request's
+        handler.
+        """
         self.close()
         if self._request.transport is not None:
             self._request.transport.abort()
 
     def close(self) -> None:
-        """Stop sending, and release the call's memory. Idempotent."""
+        """Stop sending this call's HTTP response, and stop counting its buffers against the node's
+        memory limit. Idempotent.
+        """
         self._is_closed = True
         if self._writer is not None:
             self._writer.cancel()

@@ -92,7 +92,7 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 
 
 class JsonGateway:
-    """Serves the methods of `api` over HTTP. It authorizes its own requests.
+    """Serves etcd's API (`api`) as JSON over HTTP. It checks each caller's permissions itself.
 
     `checks` returns the node's readiness checks, and `hosts` the host names that browsers may use.
     """
@@ -196,8 +196,11 @@ class JsonGateway:
 
     @contextlib.contextmanager
     def _admit(self, name: str, caller: RemoteCaller, request: web.Request) -> Iterator[None]:
-        """Count a call against the gateway's limits instead of those of the HTTP server, which
-        probes and the dashboard need. Raise Busy if a limit is reached.
+        """Count an etcd JSON call against the limit on concurrent calls during the ``with`` block.
+        Raise Busy if the limit is reached.
+
+        This limit is separate from the HTTP server's, so that health probes and the dashboard are
+        still served.
         """
         if requirement_of(name) is NoLogin.PUBLIC:
             yield  # callers without credentials must not use up the limits of users

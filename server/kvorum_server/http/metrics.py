@@ -41,16 +41,22 @@ class Metrics(Collector):
         self._registry.register(self)
 
     def page(self, accept: str) -> tuple[bytes, str]:
-        """Return the body and media type of the page for an ``Accept`` header."""
+        """Return the body and media type of the ``/metrics`` response, in the format that the
+        ``Accept`` header `accept` requests.
+        """
         encode, media_type = choose_encoder(accept)
         return encode(self._registry), media_type
 
     def describe(self) -> list[Metric]:
-        """Return no descriptions, so that registration does not call `collect` too early."""
+        """Return an empty list. Without this method, the Prometheus registry would call
+        :meth:`collect` during registration, which is too early.
+        """
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Yield all kvorum metrics. Other collectors provide the process metrics."""
+        """Yield the node's Prometheus metrics for one scrape. Process metrics, such as CPU time,
+        come from other collectors.
+        """
         status = self._status()
         yield from _request_metrics(self._instruments)
         yield from _timing_metrics(self._instruments, status)
@@ -263,7 +269,9 @@ def _gauge(name: str, text: str, value: float) -> Metric:
 def _histogram(
     name: str, text: str, histograms: Mapping[str, Histogram], label: str = ""
 ) -> Metric:
-    """Return a histogram family with one series per label value, or one without a label."""
+    """Return the Prometheus histogram metric `name`, with one series per entry of `histograms`. If
+    `label` is given, each entry's key is the value of that label.
+    """
     family = HistogramMetricFamily(name, text, labels=(label,) if label else ())
     for value, histogram in histograms.items():
         family.add_metric(

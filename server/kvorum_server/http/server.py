@@ -55,7 +55,8 @@ class OverLimitProtocol(asyncio.Protocol):
 
 
 class ProbePortProtocol(FollowedProtocol):
-    """Wraps a connection to the health probe port and counts it as unauthenticated.
+    """The asyncio protocol for connections to the health probe port. They always count as
+    unauthenticated.
 
     The limits for unauthenticated connections therefore apply to it.
     """
@@ -67,7 +68,9 @@ class ProbePortProtocol(FollowedProtocol):
         self._unauthenticated = unauthenticated
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the connection and start the wrapped protocol."""
+        """Count the new connection against the limits for unauthenticated connections, and pass it
+        to the HTTP server's protocol.
+        """
         transport = cast(asyncio.Transport, transport)
         self.connection = Connection(
             transport.get_extra_info("peername") or NO_ADDRESS,
@@ -201,7 +204,9 @@ class HttpServer:
             raise web.HTTPInternalServerError from None
 
     async def _authorize(self, request: web.Request) -> None:
-        """Authenticate the caller and check the permission that the path requires."""
+        """Authenticate the sender of the HTTP `request`, and check its permission for the URL path.
+        Raise an HTTP 401 or 403 error on failure.
+        """
         connection = connection_of(request)
         if connection is not None and (reason := connection.check_tls(request.path)):
             raise web.HTTPUnauthorized(text=f"{reason}\n")

@@ -225,8 +225,10 @@ class BackupLoader:
 
 
 def _new_lease(old_group: GroupId, lease: int) -> int:
-    """Return the id that `lease` of `old_group` gets in the restored cluster. The id is unique
-    across groups, and every node computes the same one.
+    """Return the new id, in the restored cluster, of the lease that had the id `lease` in partition
+    `old_group`.
+
+    The id is unique across partitions, and every node computes the same one.
     """
     digest = blake2b(b"%d %d" % (old_group, lease), digest_size=8).digest()
     return int.from_bytes(digest, "big") >> 1 or 1

@@ -120,7 +120,9 @@ class LogCheck:
 
 
 def newest_configuration(replica: RecoveredReplica) -> Configuration:
-    """Return the newest valid configuration in the log, whether or not it is committed."""
+    """Return the latest valid Raft membership configuration in the log of `replica`, even if it is
+    not committed.
+    """
     for entry in reversed(replica.entries):
         if entry.kind is EntryKind.CONFIGURATION and entry_fault(entry) is None:
             return Configuration.decode(entry.payload)

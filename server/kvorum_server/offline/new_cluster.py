@@ -85,7 +85,8 @@ class SurvivorState:
 def force_new_cluster(
     data: Path, confirm: Callable[[str], str], new_cluster_id: bytes, revision: int
 ) -> str:
-    """Make the node the first member of a new cluster, and return instructions for the operator.
+    """Turn the stopped node in the data directory `data` into the only member of a new cluster.
+    Return instructions for the operator.
 
     The partitions continue at `revision` or later. `confirm` receives the warning and returns the
     operator's input. Raise ToolError if that input is not the old cluster id or the directory is
@@ -225,7 +226,9 @@ def _partitions(
 
 
 def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
-    """Return the unfinished transactions of a partition."""
+    """Return the cross-partition transactions that are unfinished in the partition state
+    `machine`.
+    """
     answer = machine.read(Query(transactions=TransactionsQuery()))
     assert isinstance(answer, Result), "the query must complete in one step"
     return answer.transactions.transactions
@@ -322,7 +325,8 @@ def _empty_replica(
 def _replacement_records(
     recreated: Mapping[GroupId, RecoveredReplica], check: LogCheck
 ) -> list[Record]:
-    """Return the log records that create empty replicas for the lost partitions.
+    """Return write-ahead log records that create an empty replica for each partition whose data was
+    lost.
 
     Without them, operations that span all partitions would fail forever. The new partitions know no
     transactions, so those that wait for their decision are aborted.

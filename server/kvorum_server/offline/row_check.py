@@ -171,7 +171,7 @@ class RowCheck:
             self._report(key, f"the {table} row has an invalid length: {error}")
 
     def _search_events(self) -> None:
-        """Report each stored key version that has no matching change event in the event table.
+        """Report as corruption each stored version of a key for which no watch event is stored.
 
         Going from an event to its rows takes two point reads, but the reverse direction takes a
         search. It therefore runs only if the counts do not match.
@@ -305,9 +305,11 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Raise InvalidRow unless a key has a stored version with the revision `superseding`.
-        `escaped` is the key in its storage encoding. An older version of the key names
-        `superseding` as the revision that replaced it, so that revision must exist.
+        """Check that a key's history has no gap: raise InvalidRow if the key has no version or
+        deletion at revision `superseding`.
+
+        An older version of the key records that it was replaced at that revision. `escaped` is the
+        key in its storage encoding.
         """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
@@ -348,8 +350,10 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check that the key version in a stored watch event is also stored as the current or a
-        past version of its key. `escaped` is the key in its storage encoding.
+        """Check a stored watch event against the key-value data. Raise InvalidRow if the key has no
+        current or past version for the event's `revision`.
+
+        `escaped` is the key in its storage encoding.
         """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
@@ -463,7 +467,8 @@ class RowCheck:
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Return the escaped key and encoded version of a stored change event, or None.
+        """Read one stored watch event. Return its key and its key version, both in storage
+        encoding, or None if there is no such event.
 
         The event is at `offset` in the row number `chunk` of the events that include `revision`.
         """
@@ -488,8 +493,10 @@ class RowCheck:
 
 
 def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
-    """Parse `row`, a stored value that holds watch events, and yield (offset in the row, (previous
-    revision, key, encoded version)) for each. Raise InvalidRow if an event's data is cut off.
+    """Yield the watch events that are packed into the stored value `row`. Raise InvalidRow if an
+    event is truncated.
+
+    Each item is ``(offset in row, (previous revision, key, encoded version))``.
     """
     offset = EVENT_ROW.size
     while offset < len(row):

@@ -241,8 +241,8 @@ def _has_state(directory: Path) -> bool:
 
 @contextmanager
 def _shadow(directory: Path) -> Iterator[Path]:
-    """Yield a temporary directory that mirrors the RocksDB `directory` through symbolic links and a
-    few copied files.
+    """Yield a temporary directory from which to open the RocksDB database in `directory`. It holds
+    copies of a few files and symbolic links to the others.
 
     RocksDB and its binding create files even when opened read-only, and these must not go into the
     data directory.
@@ -260,8 +260,10 @@ def _shadow(directory: Path) -> Iterator[Path]:
 def _check_spaces(
     engine: Engine, check: LogCheck, report: DirectoryReport, progress: Progress
 ) -> None:
-    """Verify all rows in `engine` and add the results to `report`. The rows of a replica are
-    checked against its log. Rows that belong to no usable replica get only a checksum check.
+    """Verify all key-value pairs in the storage `engine`, and add the results to `report`.
+
+    Each replica's data is checked against its Raft log. Data that belongs to no usable replica gets
+    only a checksum check.
     """
     spaces = {replica.space: replica for replica in check.replicas.values()}
     groups = {group.group: group for group in report.groups}

@@ -20,8 +20,8 @@ from kvorum_server.transport.status import Status
 
 
 class NoLogin(enum.Enum):
-    """What a method requires if it needs no user login: nothing (``PUBLIC``), or the TLS
-    certificate of a cluster node (``NODE_CERTIFICATE``).
+    """The access rule for a method that needs no user login. ``PUBLIC`` allows any caller, and
+    ``NODE_CERTIFICATE`` requires the TLS certificate of a cluster node.
     """
 
     PUBLIC = enum.auto()

@@ -17,7 +17,9 @@ class Transport(Protocol):
     """
 
     def read(self) -> Awaitable[object]:
-        """Return the next frame as bytes. Any other value means that the peer has half-closed."""
+        """Wait for the next message on the stream, and return it as bytes. A result that is not
+        bytes means that the peer has finished sending.
+        """
         ...
 
     def write(self, frame: bytes, /) -> Awaitable[None]:
@@ -32,7 +34,7 @@ class ServicerContext(Transport, Protocol):
 
     @property
     def caller(self) -> RemoteCaller:
-        """The caller's address and credentials."""
+        """The network address and credentials of the client that made this call."""
         ...
 
     async def abort(self, code: Status, details: str, /) -> NoReturn:

@@ -41,7 +41,9 @@ class QueuedStream(ABC, Generic[Item]):
             self.wake()
 
     def request_write(self) -> None:
-        """Wake the stream's writer, so that it calls :meth:`frames` even if no item is queued."""
+        """Wake the task that writes this stream's output, so that it calls :meth:`frames` even if
+        the queue is empty.
+        """
         if not self.is_closed:
             self._is_write_requested = True
             self.wake()
@@ -69,7 +71,9 @@ class QueuedStream(ABC, Generic[Item]):
 
     @abstractmethod
     def receive(self, data: bytes) -> None:
-        """Handle an incoming frame. An exception ends the stream."""
+        """Handle `data`, one message received from the peer. If this method raises an exception,
+        the stream ends.
+        """
 
     def receive_end(self) -> None:
         """Handle a half-close by the peer."""

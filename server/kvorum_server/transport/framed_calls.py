@@ -49,8 +49,8 @@ class FramedCall:
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Notify the connection that this call was accepted. Do nothing if it was
-        already notified.
+        """Run the callback that tells the connection that this call has been accepted. The
+        callback runs at most once.
         """
         if self._answered is not None:
             answered, self._answered = self._answered, None

@@ -143,7 +143,9 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Track the connection `end` until it is lost, so that :meth:`close` can close it."""
+        """Remember the open connection `end`, so that :meth:`close` closes it at shutdown. It is
+        forgotten when it disconnects.
+        """
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))
 

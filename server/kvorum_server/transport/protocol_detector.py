@@ -58,8 +58,10 @@ class Routes(Protocol):
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        """Serve a connection that uses kvorum's own frame protocol. The client's first frame has
-        fully arrived, except when the call will be rejected without reading that frame.
+        """Serve a connection that uses kvorum's own frame protocol instead of HTTP or gRPC.
+
+        The client's first frame has fully arrived, unless the call will be rejected without reading
+        it.
         """
         ...
 

@@ -87,7 +87,9 @@ class Wakeup:
         return True
 
     def frames(self) -> Iterable[bytes]:
-        """Return the frames to write next."""
+        """Return the stream's next outgoing frames. Frames left over from a write that filled the
+        transport's buffer come first.
+        """
         rest, self._rest = self._rest, None
         return self._stream.frames() if rest is None else rest
 

@@ -25,7 +25,9 @@ class PlainHosts:
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Report `host` unless it has already been reported."""
+        """Pass `host`, which connected without TLS, to the ``report`` callback, unless it was
+        already reported.
+        """
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
                 self._reported.clear()
@@ -79,8 +81,8 @@ class TlsPolicy:
         return None
 
     def served(self, caller: RemoteCaller) -> None:
-        """Note that a call of `caller` was accepted. If the call was plaintext although this node
-        has TLS configured, log the caller's host for the operator.
+        """Log the host of `caller` if its accepted call was plaintext although this node has TLS
+        configured.
         """
         if self.is_enabled and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.add(caller.host)

@@ -35,8 +35,9 @@ class PendingRequest(Protocol):
 
 
 class RequestBudget:
-    """Limits the memory that a node uses for requests that are incomplete or not yet read by a
-    handler. It also limits how many request bytes are decompressed per timer tick.
+    """Limits the memory that a node uses to buffer requests until their handlers read them.
+
+    It also limits how many request bytes are decompressed per timer tick.
     """
 
     def __init__(self, bytes_max: int = REQUEST_BYTES_MAX) -> None:
@@ -127,7 +128,7 @@ class ReplyBudget:
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:
-        """Return whether the node has memory for a reply above SMALL_REPLY_BYTES.
+        """Return whether the node has enough memory to queue a reply larger than SMALL_REPLY_BYTES.
 
         A reserve is kept for connections without a backlog, so slow clients do not delay others.
         """

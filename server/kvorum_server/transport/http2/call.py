@@ -37,14 +37,18 @@ PLAIN: Final = 3
 
 
 class CallHandler(Protocol):
-    """Serves one call. No method is called after the call has been finished or cancelled."""
+    """The callbacks that serve one HTTP/2 call, such as a gRPC call. None of them is invoked after
+    the call has finished or been cancelled.
+    """
 
     def received(self, message: bytes) -> None:
         """Handle a request message."""
         ...
 
     def half_closed(self) -> None:
-        """Handle the end of a streaming request: the client will send no more messages."""
+        """Handle the client's half-close of a streaming call: no more request messages will
+        arrive.
+        """
         ...
 
     def writable(self) -> None:
@@ -110,7 +114,9 @@ class Call:
     # --- Receiving ---
 
     def receive(self, data: bytes, is_last: bool) -> None:
-        """Handle the payload of a DATA frame."""
+        """Process `data`, the payload of an HTTP/2 DATA frame, and pass any complete request
+        messages to the call's handler. `is_last` marks the end of the request.
+        """
         self.is_half_closed = is_last
         size = len(data)
         if self._is_paused:
@@ -394,13 +400,17 @@ class Call:
 
 
 def _is_one_message(data: bytes) -> bool:
-    """Return whether `data` is exactly one uncompressed message."""
+    """Return whether `data` is exactly one uncompressed gRPC message, including its length
+    prefix.
+    """
     size = len(data) - PREFIX_BYTES
     return size >= 0 and data[:PREFIX_BYTES] == PREFIX.pack(0, size)
 
 
 def _end_of_message(buffer: bytearray) -> int:
-    """Return where the first message ends, or a position beyond `buffer` if it is incomplete."""
+    """Return the end offset of the first length-prefixed gRPC message in `buffer`. The offset
+    exceeds ``len(buffer)`` if the message is incomplete.
+    """
     if len(buffer) < PREFIX_BYTES:
         return PREFIX_BYTES
     is_compressed, size = PREFIX.unpack_from(buffer)

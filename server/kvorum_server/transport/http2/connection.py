@@ -197,7 +197,8 @@ class Http2Connection:
         return True
 
     def flushed(self, buffered_bytes: int) -> None:
-        """Update the unsent byte count after a flush, and wake the calls that can send again.
+        """Recount this connection's unsent bytes after a socket write, and resume the calls that
+        were waiting for send capacity and now have it.
 
         `buffered_bytes` is the size of the transport's write buffer after the flush.
         """

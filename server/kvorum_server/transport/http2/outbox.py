@@ -70,9 +70,10 @@ class Outbox:
         )
 
     def has_headroom(self) -> bool:
-        """Return whether this connection may queue another small response. Each connection has a
-        share of the node's memory for unsent replies. Small responses may use twice that share, so
-        that streaming calls cannot block them.
+        """Return whether the memory limits allow this connection to queue another small response.
+
+        Each connection has a share of the node's memory for unsent replies. Small responses may use
+        twice that share, so that streaming calls cannot block them.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
@@ -113,7 +114,9 @@ class Outbox:
         return writable
 
     def window_opened(self, stream_id: int, increment: int) -> None:
-        """Record that the client accepts `increment` more bytes on a stream."""
+        """Record that the client has enlarged the HTTP/2 flow control window of stream `stream_id`
+        by `increment` bytes.
+        """
         if stream_id in self._blocked:
             self._waiting[stream_id] = self._blocked.pop(stream_id)
         if increment >= PROGRESS_BYTES_MIN:

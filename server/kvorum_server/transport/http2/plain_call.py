@@ -125,8 +125,11 @@ class PlainCall(asyncio.Transport):
             protocol.data_received(request)
 
     def leave_queue(self) -> None:
-        """Give this request's place to the next one, and pause the response whenever the client
-        reads too slowly. The handler must limit the number of such requests.
+        """Stop counting this long-running request against the limit on concurrent HTTP requests, so
+        that a queued request can start.
+
+        From now on, its response is paused whenever the client reads too slowly. The handler must
+        limit the number of such requests.
         """
         self._has_flow_control = True
         self._queue.remove(self)
@@ -160,7 +163,9 @@ class PlainCall(asyncio.Transport):
     # --- asyncio.Transport ---
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send a part of the HTTP/1 response."""
+        """Forward `data`, a part of the HTTP/1.1 server's response, to the client as HTTP/2 headers
+        or body data.
+        """
         body = bytes(data)
         if self._response_head is not None:
             head, is_complete, body = (self._response_head + body).partition(END_OF_HEAD)

@@ -51,8 +51,8 @@ class Authorization:
 
 
 class Rejection:
-    """The handler of a rejected gRPC call. It waits for the first request message, and then ends
-    the call with the error.
+    """The handler of a rejected gRPC call. It sends the error status only after the first request
+    message has arrived.
 
     Some clients lose a status that arrives while they are still writing that message.
     """

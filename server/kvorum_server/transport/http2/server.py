@@ -158,7 +158,9 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
 
     def data_received(self, data: bytes) -> None:
-        """Start the calls in `data` and send what can be answered immediately."""
+        """Process `data`, the HTTP/2 bytes received from the client. Start any new calls, and send
+        the responses that are already available.
+        """
         self.http2.outbox.is_flush_due = True  # the flush below makes a scheduled one unnecessary
         was_full = self._is_full
         self._router.set_accounts_version(self._server.accounts_version())

@@ -75,7 +75,9 @@ class TaskCall:
     # --- For the handler ---
 
     async def read(self) -> bytes | None:
-        """Return the next message, or None at the end of the request."""
+        """Wait for the client's next request message and return it. Return None once the client has
+        finished sending.
+        """
         while self._message is None:
             if self._failure is not None:
                 raise self._failure
