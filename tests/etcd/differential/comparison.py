@@ -158,6 +158,9 @@ class Comparison:
             actual.header.revision = max(actual.header.revision, expected.header.revision)
         if actual != expected:
             raise _difference(request, expected, actual)
+        if 0 < request.start_revision < self._compacted and not actual.canceled:
+            self.differences[Row.COMPACTED_WATCH_ID] += 1
+            self.compare_watches()  # ends the call, so that no later watch requests this id
         return Failed("canceled", expected.cancel_reason) if expected.canceled else expected
 
     def compare_watches(self) -> None:

@@ -36,6 +36,7 @@ class Row(Enum):
     TIES = "Order of keys with equal sort values"
     NEGATIVE_REVISION = "A negative `revision` in a txn"
     LEASE_ID = "Lease ids"
+    COMPACTED_WATCH_ID = "The id of a watch that ended as compacted"
     COMPACT_ZERO = "`Compact` at revision 0"
 
 
@@ -180,6 +181,8 @@ def equivalent(request: Any) -> tuple[Any, set[Row]]:
 def is_another_error(request: Any, failed: Failed, reference: EtcdStub) -> bool:
     """Return whether etcd confirms that `failed` is one of the errors of `request`."""
     puts = _parts(request, etcd.PutRequest)
+    if failed == ("INVALID_ARGUMENT", "etcdserver: request is too large"):
+        return bool(request.ByteSize() > 1536 << 10)
     if failed == ("NOT_FOUND", "etcdserver: requested lease not found"):
         queries = [etcd.LeaseTimeToLiveRequest(ID=put.lease) for put in puts if put.lease]
         return any(call(reference, query).TTL < 0 for query in queries)
