@@ -83,6 +83,7 @@ class Candidate:
     key: bytes
     lease: int
     create_revision: int
+    mod_revision: int
     revision: int
     predecessor: bytes
     """The key to wait for. It is empty if this candidate is the owner."""
@@ -135,6 +136,10 @@ class WaitQueues:
                 if found is None:
                     raise EtcdError(if_deleted)
                 candidate = found
+                if not found.predecessor and found.mod_revision != joining.result().revision:
+                    # Another call has written the key last, and would delete it when cancelled.
+                    joining = asyncio.create_task(self._join(context, name, found.lease, value))
+                    candidate = await asyncio.shield(joining)
         except (KvorumError, asyncio.CancelledError):
             with contextlib.suppress(KvorumError):  # the key is still deleted with its lease
                 await self._leave(context, await joining)
@@ -211,6 +216,8 @@ def _find(
     predecessor = b""
     for entry in queue:
         if entry.key == key:
-            return Candidate(key, lease, entry.create_revision, revision, predecessor)
+            return Candidate(
+                key, lease, entry.create_revision, entry.mod_revision, revision, predecessor
+            )
         predecessor = entry.key
     return None

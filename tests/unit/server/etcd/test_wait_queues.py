@@ -99,6 +99,20 @@ async def test_cancelled_call_does_not_delete_the_key_of_its_retry(tmp_path):
         assert (await retry).key == b"q/2"
 
 
+async def test_waiter_rewrites_its_key_if_a_later_call_has_written_it(tmp_path):
+    async with with_leases(tmp_path) as served:
+        await lock(served, 1)
+        waiter = lock(served, 2)
+        await expect_queue(served, b"q/1", b"q/2")
+        # These two requests are those of a call that was delayed and then cancelled.
+        delayed = await served.etcd.Put(pb.PutRequest(key=b"q/2", lease=2))
+        cleanup = pb.TxnRequest(success=[{"request_delete_range": {"key": b"q/2"}}])
+        cleanup.compare.add(key=b"q/2", target="MOD", mod_revision=delayed.header.revision)
+        await served.etcd.Unlock(pb.UnlockRequest(key=b"q/1"))
+        await waiter
+        assert not (await served.etcd.Txn(cleanup)).succeeded
+
+
 async def test_waiter_whose_lease_has_ended_does_not_get_the_lock(tmp_path):
     async with with_leases(tmp_path, client_watches_max=1) as served:
         await expect_failure(lock(served, 9), errors.LEASE_NOT_FOUND)
