@@ -26,6 +26,7 @@ WHEELS_VENV   := .venv-wheels
 WHEELS_READY  := $(WHEELS_VENV)/.installed
 DOCS_VENV     := .venv-docs
 DOCS_READY    := $(DOCS_VENV)/.installed
+ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
 # Of tools/build/hatch_build.py, for a build without isolation.
@@ -119,6 +120,12 @@ $(DOCS_READY): requirements/docs.txt
 	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) -r requirements/docs.txt
 	@touch $@
 
+# Patroni runs as an unprivileged user, who may be unable to read the interpreter of .venv.
+$(ETCD_CLIENTS)/.installed: requirements/etcd-clients.txt | $(INSTALLED)
+	@rm -rf $(ETCD_CLIENTS)
+	@PIP_PYTHON=/usr/bin/python3 $(BIN)/python $(PIP_INSTALL) --no-deps --target $(ETCD_CLIENTS) -r $<
+	@touch $@
+
 .PHONY: help
 help: ## List these targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) \
@@ -140,6 +147,9 @@ test: $(INSTALLED) ## Run the quick tests, about five minutes or less on two cor
 .PHONY: test-all
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
 	@$(BIN)/pytest --numprocesses auto --dist loadfile $(ARGS)
+
+.PHONY: etcd-clients
+etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clients of etcd for tests/etcd
 
 # mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
 .PHONY: compiled

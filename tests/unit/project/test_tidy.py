@@ -37,6 +37,7 @@ RUN_AS_A_PROCESS = {"kvorum_server.__main__"}
 MAY_SKIP = {
     "tests/chaos/permission.py",
     "tests/deploy/tools.py",
+    "tests/etcd/python_clients.py",
     "tests/integration/browser.py",
     "tests/integration/dig.py",
     "tests/integration/grpc_clients.py",
