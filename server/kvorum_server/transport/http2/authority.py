@@ -1,6 +1,7 @@
-"""Repairs the invalid ``:authority`` header that version 3.5.0 of etcd's Go client sends.
+"""Repairs the invalid ``:authority`` headers that some versions of etcd's Go client send.
 
-That client sends ``#initially=[http://host:port]``, and programs such as CoreDNS 1.8.4 contain it.
+Version 3.5.0, which CoreDNS 1.8.4 contains, sends ``#initially=[http://host:port]``. Version 3.4
+sends the whole URL when it connects to one member, as ``etcdctl endpoint status --cluster`` does.
 etcd accepts the value, but libnghttp2 resets the stream and ``ngh2`` cannot turn that check off.
 The value is therefore overwritten before libnghttp2 reads it.
 """
@@ -18,7 +19,9 @@ HUFFMAN_FLAG: Final = 0x80
 INVALID_AUTHORITY: Final = re.compile(
     rb"\x41"  # a literal field that is named by entry 1 of HPACK's static table
     rb"([^\x7f\xff]|[\x7f\xff][\x80-\xff]?[\x00-\x7f])"  # the length of the value
-    rb"(?=#initially=|\xff\xa3\x54\x64\x98\x74\x51\xea)"  # its start, plain or Huffman-coded
+    rb"(?=#initially=|\xff\xa3\x54\x64\x98\x74\x51\xea"  # its start, plain or Huffman-coded
+    rb"|http://|\x9d\x29\xae\xe3\x0c"
+    rb"|https://|\x9d\x29\xad\x17\x18)"
 )
 
 

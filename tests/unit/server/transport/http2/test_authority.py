@@ -1,4 +1,4 @@
-"""The invalid ``:authority`` header of etcd's Go client 3.5.0."""
+"""The invalid ``:authority`` headers of etcd's Go clients 3.4 and 3.5.0."""
 
 import pytest
 from hpack import Encoder
@@ -42,6 +42,18 @@ def test_calls_succeed_while_the_header_enters_and_leaves_the_hpack_table(
         link.send(response, message(block), end=True)
         link.exchange()
         assert (response.status, response.messages) == (0, [block])
+
+
+@pytest.mark.parametrize("huffman", [True, False])
+@pytest.mark.parametrize("url", ["http://127.0.0.1:2379", "https://node:2379"])
+def test_url_as_the_authority_is_accepted(link: Link, url: str, huffman: bool) -> None:
+    response, headers = link.add_response(), request_headers("/unary/echo", [(":authority", url)])
+    link.output += frame(
+        HEADERS, END_HEADERS, response.stream_id, Encoder().encode(headers, huffman=huffman)
+    )
+    link.send(response, message(b"text"), end=True)
+    link.exchange()
+    assert (response.status, response.messages) == (0, [b"text"])
 
 
 def test_other_invalid_authority_is_rejected(link: Link) -> None:
