@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
 
-from kvorum import Compacted, KvorumError
+from kvorum import Busy, Compacted, KvorumError
 from kvorum._operations import RESERVED, TO_THE_END
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
@@ -44,7 +44,8 @@ REQUESTS_MAX: Final = 32
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
 """Paused watches resume in groups whose next responses total RESUMED_BYTES, at this interval."""
-RETRY_DELAY_SECONDS: Final = 1.0
+BUSY_RETRY_SECONDS: Final = 0.05
+COMPACTED_DELAY_SECONDS: Final = 1.0
 """The delay of a compaction error that an immediate retry would get again."""
 
 Request: TypeAlias = etcd.WatchRequest | KvorumError
@@ -173,12 +174,27 @@ class WatchStream:
         if not request.HasField("create_request"):
             return 0
         try:
-            key, range_end = self._range_of(request.create_request)
-            # Reading the range checks the permission, and includes every acknowledged write.
-            first = wire.Range(key=key, range_end=range_end, limit=1, keys_only=True)
-            return (await self._context.query(wire.Query(range=first))).range.revision
+            return await self._read_revision(*self._range_of(request.create_request))
         except KvorumError as error:
             return error
+
+    async def _read_revision(self, key: bytes, range_end: bytes) -> int:
+        """Return a revision that includes every acknowledged write to a key range. Raise
+        PermissionDenied if the caller may not read that range.
+        """
+        requester = self._context.requester
+        while True:
+            try:
+                requester.limits.start_call(requester.connection, len(key) + len(range_end))
+                break
+            except Busy:
+                # Clients do not retry a rejected watch, and may reload all their keys instead.
+                await asyncio.sleep(BUSY_RETRY_SECONDS)
+        try:
+            first = wire.Range(key=key, range_end=range_end, limit=1, keys_only=True)
+            return (await self._context.query(wire.Query(range=first))).range.revision
+        finally:
+            requester.limits.end_call(requester.connection)
 
     def _range_of(self, request: etcd.WatchCreateRequest) -> tuple[bytes, bytes]:
         """Return the stored key range of a new watch. Raise EtcdError if `request` is invalid."""
@@ -218,6 +234,7 @@ class WatchStream:
             request,
             self,
             subscribe=partial(self._subscribe, request, request.start_revision or revision + 1),
+            keyspace=self._context.keyspace,
             encoder=self._service.encoder(self._context.keyspace),
             buffers=self._service.buffers,
         )
@@ -298,8 +315,7 @@ class WatchStream:
         self._has_paused.set()
 
     def reported(self, watcher: Watcher) -> None:
-        """Send the progress notifications that were waiting for the position of `watcher`."""
-        watcher.notify_if_due(self._context.keyspace)
+        """Respond to the progress requests that were waiting only for `watcher`."""
         self._progress.reported(watcher)
 
     def failed(self, watcher: Watcher, error: KvorumError) -> None:
@@ -311,7 +327,8 @@ class WatchStream:
         ):
             # Release 0.2.0 has deleted the events of the current revision. Some clients read again
             # and watch from that same revision, which would be a busy loop until the next write.
-            asyncio.get_running_loop().call_later(RETRY_DELAY_SECONDS, self._cancel, watcher, error)
+            loop = asyncio.get_running_loop()
+            loop.call_later(COMPACTED_DELAY_SECONDS, self._cancel, watcher, error)
         else:
             self._cancel(watcher, error)
 

@@ -15,6 +15,8 @@ from kvorum_server.config import Config
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.gateway.subscription import EventBatch, EventEncoder, Subscriber, Subscription
+from kvorum_server.kv.watch import JOINED_BYTES_MAX
+from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES
 from kvorum_server.transport.status import Status
 
 MORE_FRAGMENTS: Final = etcd.WatchResponse(fragment=True).SerializeToString()
@@ -96,6 +98,7 @@ class Watcher:
         responder: Responder,
         *,
         subscribe: Callable[[Subscriber, Callable[[], None]], Subscription],
+        keyspace: Keyspace,
         encoder: EventEncoder,
         buffers: Buffers,
     ) -> None:
@@ -103,6 +106,7 @@ class Watcher:
         self._may_fragment = request.fragment
         self._wants_progress = request.progress_notify
         self._responder = responder
+        self._keyspace = keyspace
         self._encoder = encoder
         self._buffers = buffers
         self.subscription = subscribe(self, self._advanced)
@@ -112,6 +116,10 @@ class Watcher:
         self._size = 0
         """The encoded size of ``_batches``."""
         self._is_attached = False
+        self._is_admitted = False
+        """Whether a large response was sent since the last progress report. The node produces a
+        bounded number of events before the next report, and they are sent without another check.
+        """
         self._quiet_ticks = 0
         self._is_progress_due = False
         self.sent_revision = 0
@@ -124,7 +132,7 @@ class Watcher:
 
     def stop(self) -> None:
         """Stop sending events, and discard the buffered ones so that they are read again later."""
-        self._is_attached = False
+        self._is_attached = self._is_admitted = False
         self.subscription.detach()
         if self._batches:
             self._position.rewind(_revision_of(self._batches[0].events[0]))
@@ -148,10 +156,10 @@ class Watcher:
             self._is_progress_due = True
             self.subscription.request_progress()
 
-    def notify_if_due(self, keyspace: Keyspace) -> None:
+    def _notify_if_due(self) -> None:
         """Send the progress notification that :meth:`tick` has prepared, if there is one."""
         if self._is_progress_due and self._responder.can_send(0):
-            revision = self.complete_revision(keyspace.revision)
+            revision = self.complete_revision(self._keyspace.revision)
             if revision:
                 self._send(revision, b"")
 
@@ -177,8 +185,14 @@ class Watcher:
     def _advanced(self) -> None:
         if self._batches:
             self._flush(self._position.revision)
-        if self._is_attached:
-            self._responder.reported(self)
+        was_admitted, self._is_admitted = self._is_admitted, False
+        if not self._is_attached:
+            return
+        self._notify_if_due()
+        self._responder.reported(self)
+        is_catching_up = was_admitted and self._position.revision <= self._keyspace.revision
+        if is_catching_up and not self._batches and not self._responder.can_send(0):
+            self._pause(JOINED_BYTES_MAX)  # or the node would read events only to discard them
 
     # --- Responses ---
 
@@ -187,9 +201,10 @@ class Watcher:
         ready, rest = self._split(end_revision)
         size = sum([len(batch.encoded) for batch in ready])
         if ready:
-            if not self._responder.can_send(size):
+            if not self._is_admitted and not self._responder.can_send(size):
                 self._pause(size)
                 return
+            self._is_admitted |= size > SMALL_REPLY_BYTES
             self._send_events(ready, size, end_revision - 1)
             self._batches, self._size = rest, sum([len(batch.encoded) for batch in rest])
             self._buffers.resize(self, 0)

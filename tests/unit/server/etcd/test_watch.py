@@ -6,9 +6,11 @@ import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
+from kvorum_server.config import Config
 from kvorum_server.etcd import errors
 from kvorum_server.etcd.watch import DUPLICATE_ID, EMPTY_RANGE
 from kvorum_server.etcd.watch_progress import NO_WATCH
+from kvorum_server.etcd.watcher import Buffers
 from tests.kit.cluster import eventually
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import ALL_KEYS, WatchClient, changes_of
@@ -78,6 +80,17 @@ async def test_cancel_ends_one_watch_and_releases_its_slot(tmp_path):
             return served.node.core.manager.watches == 0
 
         await eventually(has_no_watches, "the watches end with their stream")
+
+
+async def test_new_watches_wait_for_their_share_of_the_calls_in_flight(tmp_path):
+    async with serving(tmp_path, pending_commands_max=4) as served:
+        client = WatchClient(served.etcd)
+        for _ in range(20):
+            await client.request_watch(key=b"a")
+        responses = [await client.read() for _ in range(20)]
+        assert [(one.watch_id, one.canceled) for one in responses] == [
+            (watch_id, False) for watch_id in range(20)
+        ]
 
 
 async def test_invalid_watch_is_rejected_and_the_stream_continues(tmp_path):
@@ -244,6 +257,17 @@ async def test_revision_above_the_response_limit_cancels_only_its_watch(tmp_path
         assert "replies_bytes_max" in response.cancel_reason
         await client.create(**ALL_KEYS, start_revision=revision)
         assert len((await client.read()).events) == len(KEYS)
+
+
+def test_only_the_longest_buffering_watch_may_exceed_the_shared_limit():
+    buffers, first, second = Buffers(Config(replies_bytes_max=8 << 20)), object(), object()
+    assert buffers.resize(first, 1000)
+    assert buffers.resize(second, 1000)
+    assert buffers.resize(first, 2 << 20)
+    assert not buffers.resize(second, 2000)
+    buffers.resize(first, 0)
+    assert buffers.resize(second, 2 << 20)
+    assert buffers.total_bytes == 2 << 20
 
 
 async def test_tag_is_hidden_and_limits_the_watched_keys(tmp_path):

@@ -136,6 +136,12 @@ def test_everything_before_the_restore_is_compacted() -> None:
         assert (error.code, error.oldest_revision) == (ErrorCode.COMPACTED, 7 + BUMP)
 
 
+def test_restored_revision_is_the_oldest_that_a_watch_can_include() -> None:
+    changes = restored(view_of(with_history())).machine.changes
+    assert changes.oldest_stored_revision() == 7 + BUMP
+    assert list(changes.since((7 + BUMP, 0))) == []
+
+
 def test_restored_group_records_new_history() -> None:
     new = restored(view_of(with_history()))
     assert new.put(b"a", b"new") == 8 + BUMP

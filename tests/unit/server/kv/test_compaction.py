@@ -1,6 +1,8 @@
 """History compaction: validation, garbage collection and automatic triggers."""
 
-from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, Submission
+import pytest
+
+from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, SkipRevisions, Submission
 from kvorum_server.config import Config
 from kvorum_server.kv.compaction import SAMPLES, Cleaner, Retention
 from kvorum_server.kv.rows import CHUNK_BYTES
@@ -118,6 +120,21 @@ def test_kept_event_rows_are_visited_in_slices_and_deleted_by_the_next_compactio
     compact(harness, 5)
     clear_all(harness)
     assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 1)
+
+
+@pytest.mark.parametrize(("skip_to", "compacted", "keys"), [(1, 3, [b"b"]), (100, 100, [])])
+def test_events_of_compacted_revision_are_readable_after_skipping_revisions(
+    skip_to: int, compacted: int, keys: list[bytes]
+) -> None:
+    harness = Harness()
+    harness.put(b"a", b"")
+    harness.put(b"b", b"")
+    harness.do(Submission(skip_revisions=SkipRevisions(revision=skip_to)))
+    clear_all(harness)
+    harness.restart()
+    changes = harness.machine.changes
+    assert changes.oldest_stored_revision() == compacted
+    assert [key for _, key, _, _ in changes.since((compacted, 0))] == keys
 
 
 def test_cleaner_without_garbage_reports_no_work() -> None:
