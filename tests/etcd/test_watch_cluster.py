@@ -179,7 +179,13 @@ async def test_events_that_release_0_2_has_deleted_are_reported_as_compacted(tmp
         async with cluster.client() as kv:
             revision = (await kv.put("k", "")).revision
             await kv.compact(revision)
-            await kv.grant_lease(600)  # the cleanup runs before a later entry is applied
+            lease = await kv.grant_lease(1)
+
+            async def has_expired() -> bool:
+                return await kv.lease_info(lease) is None
+
+            # The cleanup runs at the next tick, and a lease needs many ticks to expire.
+            await eventually(has_expired, "the node has deleted the compacted events")
         await restart(cluster, node)
         async with cluster.client() as kv, watching(node.address) as client:
             await client.create(key=b"k", start_revision=revision)
