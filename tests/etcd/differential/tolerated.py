@@ -129,7 +129,8 @@ REJECTIONS: list[tuple[Row, str, Callable[[Any, EtcdStub], bool]]] = [
     (Row.TXN_SHAPE, "nested", lambda request, _: _depth(request) > 32),
     (Row.TXN_SHAPE, "too many operations", lambda request, _: len([*parts_of(request)]) > 1025),
     (Row.PUT_AND_DELETE, "duplicate key", _hides_put_and_delete),
-    (Row.LARGE_TXN, "range_keys_max", _touches_many_keys),
+    (Row.LARGE_TXN, "contain too many keys", _touches_many_keys),
+    (Row.LARGE_TXN, "deleted atomically", _touches_many_keys),
     (Row.LARGE_TXN, "deleted atomically", _returns_large_previous),
     (Row.LARGE_TXN, "previous values", _returns_large_previous),
 ]
