@@ -69,7 +69,7 @@ nav:
       - reference/sdk.md
       - reference/cli.md
       - reference/errors.md
-      - etcd API: reference/etcd.md
+      - reference/etcd.md
       - reference/wire.md
       - reference/storage.md
       - reference/consensus.md
