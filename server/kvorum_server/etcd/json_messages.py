@@ -112,8 +112,8 @@ def parse_request(kind: type[Message], text: bytes) -> Message:
     except RecursionError:
         raise invalid_json("it is nested too deeply") from None
     except (ValueError, TypeError, OverflowError, json_format.ParseError) as error:
-        # The message may quote the request, including lone surrogates.
-        raise invalid_json(str(error)[:300].encode(errors="replace").decode()) from None
+        # The cause is at the end of the message, which may quote lone surrogates.
+        raise invalid_json(str(error)[-300:].encode(errors="replace").decode()) from None
 
 
 def _known_fields(document: object, descriptor: Any) -> dict[str, Any]:

@@ -21,12 +21,17 @@ from kvorum_server.etcd.errors import (
 )
 from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.gateway.limits import StreamLimit
-from kvorum_server.http.etcd_exchange import JsonExchange, Signature, error_response, json_response
+from kvorum_server.http.etcd_exchange import (
+    JsonExchange,
+    SharedBuffers,
+    Signature,
+    error_response,
+    json_response,
+)
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.probes import Check
 from kvorum_server.http.requests import connection_of
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
-from kvorum_server.transport.http2.budgets import RequestBudget
 from kvorum_server.transport.http2.plain_call import PlainCall
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import Status
@@ -111,7 +116,7 @@ class JsonGateway:
         self._guard = guard
         self._checks = checks
         self._hosts = hosts
-        self._budget = RequestBudget(config.replies_bytes_max // 2 + 2 * config.value_bytes_max)
+        self._buffers = SharedBuffers(config.replies_bytes_max // 2 + 4 * config.value_bytes_max)
         limit = partial(
             StreamLimit,
             node=("client_connections_max", config.client_connections_max),
@@ -168,11 +173,13 @@ class JsonGateway:
     ) -> web.StreamResponse:
         try:
             caller = self._authorize(name, request)
-            exchange = JsonExchange(request, signature, caller, self._budget)
+            exchange = JsonExchange(request, signature, caller, self._buffers)
             with self._admit(name, caller, request), contextlib.closing(exchange):
                 return await exchange.finish(await self._api.serve(name, exchange))
         except (EtcdError, Busy) as error:
-            return error_response(failure_of(error))
+            return error_response(
+                failure_of(error), request, is_stream=signature.has_response_stream
+            )
 
     def _authorize(self, name: str, request: web.Request) -> RemoteCaller:
         """Return the caller of `request`. Raise EtcdError if it may not call the method `name`."""

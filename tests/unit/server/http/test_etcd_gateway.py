@@ -87,7 +87,7 @@ async def test_largest_value_is_stored_and_a_larger_body_is_rejected(tmp_path):
         for larger in ("AAAA" * 8 + value, "AAAA" * size):
             status, body = await post(http, "kv/put", {**PUT, "value": larger})
             assert (status, body["error"]) == (400, errors.REQUEST_TOO_LARGE.message)
-        assert gateway_of(served)._budget.used_bytes == 0
+        assert gateway_of(served)._buffers.budget.used_bytes == 0
 
 
 async def test_malformed_body_is_rejected_without_effect(tmp_path, monkeypatch):
@@ -154,6 +154,8 @@ async def test_watches_leave_capacity_for_probes_and_other_calls(tmp_path, monke
             while (response := await http.post("/v3/watch", json=WATCH)).status == 200:
                 responses.append(response)
             assert (response.status, len(responses) > 30) == (429, True)
+            assert response.headers["Transfer-Encoding"] == "chunked"
+            assert (await next_line(response))["error"]["http_code"] == 429
             assert await (await http.get("/livez")).text() == "ok\n"
             renewal = start_over_http2(client, "/v3/lease/keepalive", {"ID": 7})
             await client.wait_until(lambda: renewal.is_over)
@@ -176,7 +178,7 @@ async def test_slow_watcher_over_http2_is_paused_and_misses_nothing(tmp_path):
         for _ in range(50):
             await served.kv.put("a", bytes(100_000))
         unsent = served.node.core.clients.replies.unsent_bytes
-        assert unsent + gateway_of(served)._budget.used_bytes < 1_000_000
+        assert unsent + gateway_of(served)._buffers.budget.used_bytes < 1_000_000
         client.grant(watch.stream_id, 1 << 30)
         client.flush()
         await client.wait_until(lambda: b'"version":"50"' in watch.body and watch.body[-1] == 10)
@@ -185,9 +187,26 @@ async def test_slow_watcher_over_http2_is_paused_and_misses_nothing(tmp_path):
         assert versions == [str(number) for number in range(1, 51)]
 
 
+async def test_stalled_watchers_do_not_keep_large_events_from_others(tmp_path, monkeypatch):
+    monkeypatch.setattr(etcd_exchange, "STALL_SECONDS", 0.05)
+    async with (
+        gateway(tmp_path) as (served, http),
+        connected(served.node.config.listen, window=1000) as client,
+    ):
+        gateway_of(served)._buffers.budget.bytes_max = 1_000_000
+        stalled = [start_over_http2(client, "/v3/watch", WATCH) for _ in range(8)]
+        await client.wait_until(lambda: all(b"created" in one.body for one in stalled))
+        await served.kv.put("a", bytes(90_000))
+        await client.wait_until(lambda: any(one.is_over for one in stalled))
+        request = {"create_request": {"key": "YQ==", "start_revision": 1}}
+        async with http.post("/v3/watch", json=request, read_bufsize=1 << 20) as reading:
+            assert (await next_line(reading))["result"]["created"]
+            assert len((await next_line(reading))["result"]["events"]) == 1
+
+
 async def test_unfinished_requests_are_disconnected_at_the_memory_limit(tmp_path):
     async with gateway(tmp_path) as (served, http), contextlib.AsyncExitStack() as stack:
-        budget = gateway_of(served)._budget
+        budget = gateway_of(served)._buffers.budget
         budget.bytes_max = 250_000
         host, port = served.node.config.listen.split(":")
         ends = []
