@@ -168,7 +168,7 @@ async def test_compaction_fails_old_watches_but_not_idle_ones(tmp_path: Path) ->
         await kv.put_many({f"x{number}": "v" for number in range(100)})
         await view.wait_for()
         assert len(view) == 100
-        await idle._locate()
+        await idle.request_progress()
         newest = idle.places[1] - 1
         assert newest > begin[1] + 50
         await kv.compact(newest)

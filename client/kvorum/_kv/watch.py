@@ -14,7 +14,7 @@ from operator import index
 from types import TracebackType
 from typing import Any, Self, TypeAlias
 
-from kvorum._blocking import BlockingContext, attribute, iterating, releasing
+from kvorum._blocking import BlockingContext, attribute, blocking, iterating, releasing
 from kvorum._core import scan as _scan
 from kvorum._core.results import RANGE
 from kvorum._core.subscriptions import Reader
@@ -297,7 +297,7 @@ class Watch:
             for _ in range(CHECKS):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(CHECK_SECONDS):
-                        await self._locate()
+                        await self.request_progress()
                 behind = [feed for feed in reader.feeds if feed.revision <= revisions[feed.group]]
                 if not behind:
                     return
@@ -371,9 +371,18 @@ class Watch:
             return {} if isinstance(self._from_revision, int) else _as_places(self._from_revision)
         return self._connections.watches.places(self._reader)
 
-    async def _locate(self) -> None:
-        """Ask each node that serves this watch up to which revision it has sent all events, and
-        wait for the responses. This updates the revisions from which the watch can be resumed.
+    async def request_progress(self) -> None:
+        """Update `places` now, by asking each serving node up to which revision it has sent events.
+
+        Otherwise the position of an idle watch advances only with the nodes' periodic progress
+        notifications. This returns when each node has responded or its connection has ended.
+
+        Example::
+
+            async with kv.watch(prefix="config/") as watch:
+                await kv.put("other", "key")
+                await watch.request_progress()
+                print(watch.places)
         """
         reader, pump = await self._begin()
         for feed in reader.feeds:
@@ -403,6 +412,7 @@ class BlockingWatch(BlockingContext[Watch]):
 
     close = releasing(Watch.close)
     present = iterating(Watch.present)
+    request_progress = blocking(Watch.request_progress)
     places = attribute(Watch.places)
     stale_for = attribute(Watch.stale_for)
 

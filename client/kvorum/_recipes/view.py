@@ -237,7 +237,7 @@ class View(Mapping[bytes, Item]):
                     "the view (a local cache of keys) is closed and is no longer updated; create a "
                     "new one"
                 )
-            await self._watch._locate()
+            await self._watch.request_progress()
             await asyncio.sleep(pause)
             pause = min(max(PAUSE_SECONDS_MIN, 2 * pause), PAUSE_SECONDS_MAX)
 
