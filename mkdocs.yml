@@ -53,6 +53,7 @@ nav:
       - guide/watches.md
       - guide/coordination.md
       - guide/other-languages.md
+      - guide/from-etcd.md
   - Operations:
       - operate/deploy.md
       - operate/cluster.md

@@ -65,6 +65,7 @@ COMMANDS = {
     "verify": "kvorum_cli.commands.verify",
     "doctor": "kvorum_cli.commands.doctor",
     "backup": "kvorum_cli.commands.backup",
+    "mirror": "kvorum_cli.commands.mirror",
     "bench": "kvorum_cli.commands.bench",
     "completion": "kvorum_cli.commands.completion",
 }

@@ -47,6 +47,7 @@ CONNECTION_LOST_STATUSES = (
 """The statuses that gRPC or a proxy generates when the connection is lost."""
 
 Call: TypeAlias = grpc.aio.StreamStreamCall[Any, Any]
+ChannelOptions: TypeAlias = tuple[tuple[str, str | int], ...]
 
 
 class GrpcStream:
@@ -136,7 +137,21 @@ async def _open(
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
         names = await names_at(address, tls, server_name)
         server_name = node_host(names.node)
-    channel = _channel(address, frame_bytes_max, tls, server_name)
+    options = (
+        *OPTIONS,
+        ("grpc.max_receive_message_length", frame_bytes_max),
+        ("grpc.max_send_message_length", frame_bytes_max),
+    )
+    return await open_channel(address, tls, options, server_name), names
+
+
+async def open_channel(
+    address: str, tls: Tls | None, options: ChannelOptions, server_name: str = ""
+) -> grpc.aio.Channel:
+    """Return a connected gRPC channel to `address` (``host:port``). Raise StreamBroken if the
+    connection fails. The caller must limit the time that this takes, and close the channel.
+    """
+    channel = _channel(address, options, tls, server_name)
     try:
         await _connected(channel)
     except BaseException as error:
@@ -144,7 +159,7 @@ async def _open(
         if isinstance(error, StreamBroken):
             await _explain(address, tls, server_name)
         raise
-    return channel, names
+    return channel
 
 
 async def _explain(address: str, tls: Tls | None, server_name: str) -> None:
@@ -158,17 +173,12 @@ async def _explain(address: str, tls: Tls | None, server_name: str) -> None:
 
 
 def _channel(
-    address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
+    address: str, options: ChannelOptions, tls: Tls | None, server_name: str
 ) -> grpc.aio.Channel:
-    options: list[tuple[str, str | int]] = [
-        *OPTIONS,
-        ("grpc.max_receive_message_length", frame_bytes_max),
-        ("grpc.max_send_message_length", frame_bytes_max),
-    ]
     if tls is None:
         return grpc.aio.insecure_channel(address, options=options)
     if server_name:
-        options.append(("grpc.ssl_target_name_override", server_name))
+        options = (*options, ("grpc.ssl_target_name_override", server_name))
     return grpc.aio.secure_channel(address, _credentials(tls), options=options)
 
 

@@ -58,7 +58,7 @@ HOMES: dict[str, tuple[str, ...]] = {
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
     "dns": ("kvorum_proto.net.lookup", "kvorum_server.discovery"),
     "google_crc32c": ("kvorum_server.storage", "kvorum_server.replica.snapshot_stream"),
-    "grpc": ("kvorum_proto.wire.grpc_stream",),
+    "grpc": ("kvorum_proto.wire.grpc_stream", "kvorum_cli.mirror.etcd_connection"),
     "grpc_health": ("kvorum_server.clients.health_service",),
     "grpc_reflection": ("kvorum_server.clients.reflection_service",),
     "ngh2": ("kvorum_server.transport.http2.engine",),

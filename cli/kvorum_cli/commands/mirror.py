@@ -1,0 +1,184 @@
+"""``kvorum mirror``: its options, and the output of ``--verify``."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import click
+
+from kvorum_cli import settings as global_settings
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.mirror.progress import Display
+from kvorum_cli.mirror.runner import Runner, compare, connected
+from kvorum_cli.mirror.scope import Pair, Scope
+from kvorum_cli.mirror.side import Side, parse_endpoints
+from kvorum_cli.passwords import read_password
+from kvorum_cli.settings import Command, UserPath, settings
+from kvorum_cli.views.output import escape, json_field, write_json, write_line
+from kvorum_proto.net.tls import Tls, TlsError, TlsFiles
+
+SIDES = ("source", "destination")
+TLS_OPTIONS = {
+    "tls_ca": "Use TLS and verify the {} against this CA.",
+    "tls_certificate": "Client certificate for the {}.",
+    "tls_key": "Private key of that certificate.",
+}
+LOGIN_VARIABLES = (
+    global_settings.USER_VARIABLE,
+    global_settings.PASSWORD_VARIABLE,
+    global_settings.PASSWORD_FILE_VARIABLE,
+    global_settings.TOKEN_VARIABLE,
+)
+DIFFERENCES = ("missing", "extra", "value", "lease")
+
+
+def _side_options(function: Callable[..., None]) -> Callable[..., None]:
+    file = UserPath(exists=True, dir_okay=False)
+    for side in reversed(SIDES):
+        options = [
+            click.option(
+                f"--{side}-user",
+                metavar="NAME",
+                help=f"User in the {side}; prompts for the password if needed.",
+            ),
+            click.option(
+                f"--{side}-password-file",
+                type=UserPath(),
+                metavar="FILE",
+                help="File that contains only that user's password.",
+            ),
+        ]
+        for field, text in TLS_OPTIONS.items():
+            name = f"--{side}-{field.replace('_', '-')}"
+            options.append(click.option(name, type=file, metavar="FILE", help=text.format(side)))
+        for option in reversed(options):
+            function = option(function)
+    return function
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum mirror http://etcd1:2379,http://etcd2:2379 n1:7400,n2:7400
+    kvorum mirror http://etcd1:2379 n1:7400 --prefix /service/ --once
+    kvorum mirror http://etcd1:2379 n1:7400 --verify
+    kvorum mirror n1:7400 https://etcd1:2379 --destination-tls-ca ca.pem --overwrite
+    """,
+)
+@click.argument("source")
+@click.argument("destination")
+@click.option("--prefix", default="", metavar="PREFIX", help="Only keys with this prefix. [all]")
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PREFIX",
+    help=r"Ignore keys with this prefix on both sides; \xNN stands for a byte. Repeatable.",
+)
+@click.option("--once", is_flag=True, help="Exit after copying the current keys.")
+@click.option("--verify", is_flag=True, help="Only compare; exit with 3 if the sides differ.")
+@click.option(
+    "--overwrite",
+    is_flag=True,
+    help="Replace or delete keys that other clients have written to the destination.",
+)
+@_side_options
+def mirror(prefix: str, exclude: tuple[str, ...], **options: Any) -> None:
+    """Copy keys to another cluster and follow their changes.
+
+    SOURCE and DESTINATION are comma-separated endpoints: http://HOST:PORT or https://HOST:PORT for
+    etcd, and HOST:PORT for kvorum. Values and leases are copied, but revisions are not. After a
+    crash, run the same command again to resume.
+
+    Exits with 3 if the destination has keys that the mirror did not write, and with 7 if another
+    mirror takes over. Of the global options, only --timeout and --output apply.
+    """
+    _check_options(options)
+    scope = Scope(os.fsencode(prefix), tuple(map(_unescaped, exclude)))
+    if scope.prefix not in scope:
+        raise click.UsageError("all keys with this --prefix are excluded; change the prefixes")
+    source, destination = (_side_of(name, options) for name in SIDES)
+    for name in LOGIN_VARIABLES:  # they would send the credentials of one cluster to both
+        os.environ.pop(name, None)
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # errors are reported by the CLI
+    as_json = settings().json
+
+    async def run() -> None:
+        async with connected(source, destination, scope) as (origin, target):
+            if options["verify"]:
+                print_comparison(*await compare(origin, target, scope), as_json=as_json)
+                return
+            runner = Runner(origin, target, scope, Display(as_json=as_json), once=options["once"])
+            await runner.run(overwrite=options["overwrite"])
+
+    asyncio.run(run())
+
+
+def _check_options(options: Mapping[str, Any]) -> None:
+    if options["verify"] and (options["once"] or options["overwrite"]):
+        raise click.UsageError("--verify writes nothing; omit --once and --overwrite")
+    chosen = settings()
+    for field in ("user", "password_file", *TLS_OPTIONS):
+        if getattr(chosen, field) is not None:
+            name = field.replace("_", "-")
+            raise click.UsageError(
+                f"--{name} does not name a side; use --source-{name} or --destination-{name}"
+            )
+    for field in ("endpoints", "namespace", "transport", "balancing"):
+        if getattr(chosen, field) is not None:
+            raise click.UsageError(f"--{field} does not apply to this command; omit it")
+
+
+def _unescaped(word: str) -> bytes:
+    escaped = rb"\\x([0-9a-fA-F]{2})"
+    return re.sub(escaped, lambda match: bytes([int(match[1], 16)]), os.fsencode(word))
+
+
+def _side_of(name: str, options: Mapping[str, Any]) -> Side:
+    """Return the settings of the side `name`, and prompt for its password if necessary."""
+    try:
+        scheme, endpoints = parse_endpoints(options[name])
+    except ValueError as error:
+        raise click.UsageError(f"invalid {name}: {error}") from None
+    paths = [str(options[f"{name}_{field}"] or "") for field in TLS_OPTIONS]
+    if scheme == "http" and any(paths):
+        raise click.UsageError(f"the {name} has TLS options but an http:// URL; write https://")
+    try:
+        tls = Tls(TlsFiles(*paths)).files if any(paths) or scheme == "https" else None
+    except TlsError as error:
+        raise click.UsageError(f"TLS options of the {name}: {error}") from None
+    user, file, password = options[f"{name}_user"], options[f"{name}_password_file"], None
+    if user:
+        prompt = f"Password of {user} in the {name}"
+        password = read_password(file, f"--{name}-password-file", prompt)
+    elif user is not None or file is not None:
+        raise click.UsageError(f"a password login requires a user name in --{name}-user")
+    return Side(name, scheme, endpoints, settings().timeout_seconds, tls, user, password)
+
+
+def print_comparison(counts: Counter[str], examples: list[Pair], *, as_json: bool) -> None:
+    """Print the result of ``--verify``. Raise Stop if any key differs."""
+    differing = counts.total() - counts[""]
+    if as_json:
+        listed = [
+            {**json_field("key", pair.source.key), "difference": pair.difference}
+            for pair in examples
+        ]
+        numbers = {kind: counts[kind] for kind in DIFFERENCES}
+        write_json({"equal": counts[""], **numbers, "examples": listed})
+    elif differing:
+        for pair in examples:
+            write_line(f"{pair.difference}\t{escape(pair.source.key)}")
+    else:
+        write_line(f"equal: {counts['']} keys")
+    if differing:
+        raise Stop(
+            Exit.CONFLICT,
+            f"{differing} of {counts.total()} keys differ: {counts['missing']} missing in the "
+            f"destination, {counts['extra']} extra, {counts['value']} with another value and "
+            f"{counts['lease']} with another lease; stop the writers and let the mirror catch up",
+        )

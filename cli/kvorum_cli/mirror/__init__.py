@@ -1,0 +1,1 @@
+"""``kvorum mirror``: copies keys from one etcd or kvorum cluster to another, and follows them."""

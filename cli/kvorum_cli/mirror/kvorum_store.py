@@ -1,0 +1,181 @@
+"""A `Store` that uses kvorum's client library, and so supports several partitions."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+import kvorum
+from kvorum_cli.mirror.side import Side
+from kvorum_cli.mirror.store import (
+    PROGRESS_SECONDS,
+    Changes,
+    Entry,
+    Interrupted,
+    Invalid,
+    LeaseMissing,
+    LeaseState,
+    Rejected,
+    Revisions,
+)
+
+BATCH_EVENTS_MAX = 1000
+
+
+class KvorumStore:
+    """Implements `Store`. The client library handles failover, retries and login."""
+
+    def __init__(self, side: Side) -> None:
+        self._side = side
+        self.cluster_id = 0
+        self.partitions = 1
+        tls = side.tls and kvorum.TLS(side.tls.ca, side.tls.certificate, side.tls.key)
+        with self._translating_errors():
+            self._client = kvorum.AsyncClient(
+                side.endpoints,
+                timeout=side.timeout,
+                tls=tls or False,
+                user=side.user,
+                password=side.password,
+            )
+
+    async def connect(self) -> None:
+        """Contact the cluster, and set ``cluster_id`` and ``partitions``."""
+        with self._translating_errors():
+            self.partitions = len(await self._client.partitions())
+            status = await self._client.cluster_status()
+        if not status.nodes:
+            raise Interrupted(f"no node of the {self._side.name} reported its status; try again")
+        # This is the id that the same cluster reports through etcd's API.
+        self.cluster_id = int.from_bytes(status.nodes[0].cluster_id[:8], "big")
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._client.close()
+
+    async def revisions(self, prefix: bytes) -> Revisions:
+        """Return the current revision of each partition that can hold keys with `prefix`."""
+        # Unlike current_revision, a watch requires permissions only for the prefix.
+        with self._translating_errors():
+            async with self._client.watch(prefix=prefix) as watch:
+                return _position_of(watch)
+
+    async def count(self, prefix: bytes) -> int:
+        """Return the current number of keys with `prefix`."""
+        with self._translating_errors():
+            return await self._client.count(prefix=prefix)
+
+    async def get(self, key: bytes, revision: int = 0) -> Entry | None:
+        """Return `key` as of `revision` (0 = now), or None if it does not exist."""
+        with self._translating_errors():
+            item = await self._client.get(key, revision=revision)
+        return Entry(item.key, item.value, item.lease, item.mod_revision) if item else None
+
+    async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+        """Yield the keys with `prefix` as of `revisions`, in key order."""
+        with self._translating_errors():
+            async with self._watch(prefix, revisions) as watch:
+                async for event in watch.present():
+                    yield _entry_of(event)
+
+    async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
+        """Yield the changes to keys with `prefix` that are newer than the revisions `after`."""
+        with self._translating_errors():
+            async with self._watch(prefix, after) as watch:
+                progress_at = time.monotonic()
+                while True:
+                    entries, event = [], await watch.next(timeout=PROGRESS_SECONDS / 2)
+                    while event is not None:
+                        entries.append(_entry_of(event))
+                        is_full = len(entries) == BATCH_EVENTS_MAX
+                        event = None if is_full else await watch.next(timeout=0)
+                    yield Changes(entries, _position_of(watch))
+                    if time.monotonic() > progress_at:
+                        progress_at = time.monotonic() + PROGRESS_SECONDS
+                        with suppress(TimeoutError):
+                            await asyncio.wait_for(watch.request_progress(), PROGRESS_SECONDS)
+
+    async def put(self, entry: Entry) -> None:
+        """Write one key unconditionally."""
+        with self._translating_errors():
+            await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
+
+    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> bool:
+        """Put or delete `entries` atomically if the key of `expected` still has that value."""
+        with self._translating_errors():
+            condition = self._client.value(expected.key) == expected.value
+            result = await self._client.txn(when=[condition], then=map(_operation_of, entries))
+        return result.succeeded
+
+    async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
+        """Return the state of `lease`, or None if it has ended."""
+        with self._translating_errors():
+            info = await self._client.lease_info(lease)
+        return None if info is None or info.ending else LeaseState(info.ttl, info.keys)
+
+    async def grant(self, lease: int, ttl: float) -> bool:
+        """Create a lease with the id `lease`. Return False if that id is already in use."""
+        with self._translating_errors(), suppress(kvorum.LeaseExists):
+            await self._client.grant_lease(ttl, lease=lease)
+            return True
+        return False
+
+    async def renew(self, lease: int) -> bool:
+        """Restart the TTL of `lease`. Return False if the lease has ended."""
+        with self._translating_errors(), suppress(kvorum.LeaseNotFound):
+            await self._client.keep_alive(lease)
+            return True
+        return False
+
+    def _watch(self, prefix: bytes, after: Revisions) -> kvorum.Watch:
+        starts = {group: revision + 1 for group, revision in after.items()}
+        return self._client.watch(prefix=prefix, from_revision=starts)
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        side = self._side
+        try:
+            yield
+        except kvorum.KvorumError as error:
+            line = f"the {side.name} rejected a request: {error}"
+            match error:
+                case kvorum.Compacted() | kvorum.FutureRevision():
+                    raise Interrupted(
+                        f"the {side.name} no longer has a revision that was being read"
+                    ) from None
+                case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
+                    raise Interrupted(
+                        f"the {side.name} is unavailable ({error}); check that it is running, and "
+                        f"check {side.tls_options}; if it is etcd, write http://HOST:PORT"
+                    ) from None
+                case (
+                    kvorum.Unavailable()
+                    | kvorum.DeadlineExceeded()
+                    | kvorum.UnknownOutcome()
+                    | kvorum.Locked()
+                ):
+                    raise Interrupted(f"the {side.name} is unavailable ({error})") from None
+                case kvorum.Unauthenticated():
+                    raise Rejected(
+                        f"{line}; check {side.login_options}, or {side.tls_options}"
+                    ) from None
+                case kvorum.LeaseNotFound():
+                    raise LeaseMissing(line) from None
+                case kvorum.InvalidRequest():
+                    raise Invalid(line) from None
+            raise Rejected(line) from None
+
+
+def _position_of(watch: kvorum.Watch) -> Revisions:
+    return {group: revision - 1 for group, revision in watch.places.items()}
+
+
+def _entry_of(event: kvorum.Event) -> Entry:
+    value = None if event.kind == "delete" else event.value
+    return Entry(event.key, value, event.lease, event.revision)
+
+
+def _operation_of(entry: Entry) -> kvorum.Operation:
+    if entry.value is None:
+        return kvorum.Delete(entry.key)
+    return kvorum.Put(entry.key, entry.value, lease=entry.lease or None)

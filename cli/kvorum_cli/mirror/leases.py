@@ -1,0 +1,97 @@
+"""Keeps a copy of each source lease alive in the destination for as long as the original lives."""
+
+import asyncio
+from collections.abc import Sequence
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.mirror.scope import Scope, copied_lease, quoted
+from kvorum_cli.mirror.store import Entry, Store
+
+RENEWALS_PER_TTL = 3
+CONCURRENT_REQUESTS_MAX = 32
+
+
+class Leases:
+    """Copies leases with their id and TTL, and renews them in tasks of the group `tasks`.
+
+    A copy is never revoked, because other keys may use it. When the original ends, the source
+    reports the deletion of its keys, and the copy expires.
+    """
+
+    def __init__(
+        self, source: Store, destination: Store, scope: Scope, tasks: asyncio.TaskGroup
+    ) -> None:
+        self._source = source
+        self._destination = destination
+        self._scope = scope
+        self._tasks = tasks
+        self._requests = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        self.held: set[int] = set()
+        """The ids, in the source, of the leases that are being renewed."""
+
+    async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
+        """Copy the leases of `entries`, and return the entries as the destination should store
+        them. An entry whose lease has ended in the source becomes a deletion.
+        """
+        new = {entry.lease for entry in entries if entry.lease} - self.held
+        async with asyncio.TaskGroup() as group:
+            for lease in new:
+                group.create_task(self._copy(lease))
+        return [self._converted(entry) if entry.lease else entry for entry in entries]
+
+    async def renew_all(self) -> None:
+        """Renew all copies now, so that none expires before its original after the mirror stops."""
+        async with asyncio.TaskGroup() as group:
+            for lease in self.held:
+                group.create_task(self._renew(lease))
+
+    async def restore(self, copy: int) -> bool:
+        """Grant the expired lease `copy` again. Return False if its original has ended too."""
+        originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
+        return bool(originals and await self._renew(originals[0]))
+
+    def _converted(self, entry: Entry) -> Entry:
+        if entry.lease not in self.held:
+            return Entry(entry.key, None, 0, entry.revision)
+        return entry._replace(lease=copied_lease(entry.lease))
+
+    async def _copy(self, lease: int) -> None:
+        async with self._requests:
+            if (state := await self._source.lease(lease)) is None:
+                return
+            if not await self._destination.grant(copied_lease(lease), state.ttl):
+                await self._check_existing(lease)
+                await self._renew_copy(lease, state.ttl)
+        self.held.add(lease)
+        self._tasks.create_task(self._keep(lease, state.ttl))
+
+    async def _check_existing(self, lease: int) -> None:
+        """Raise Stop if the destination uses the id of `lease` for an unrelated lease."""
+        existing = await self._destination.lease(copied_lease(lease), with_keys=True)
+        outside = {key for key in existing.keys if key not in self._scope} if existing else set()
+        if outside and (original := await self._source.lease(lease, with_keys=True)):
+            outside -= set(original.keys)
+            if outside:
+                raise Stop(
+                    Exit.CONFLICT,
+                    f"cannot copy lease {lease}: the destination uses the same id for the other "
+                    f"key {quoted(min(outside))}; revoke one of the leases, or wait until it ends",
+                )
+
+    async def _keep(self, lease: int, ttl: float) -> None:
+        while ttl:
+            await asyncio.sleep(ttl / RENEWALS_PER_TTL)
+            ttl = await self._renew(lease)
+        self.held.discard(lease)
+
+    async def _renew(self, lease: int) -> float:
+        """Renew the copy of `lease` and return its TTL, or return 0 if the original has ended."""
+        async with self._requests:
+            if (state := await self._source.lease(lease)) is None:
+                return 0
+            await self._renew_copy(lease, state.ttl)
+        return state.ttl
+
+    async def _renew_copy(self, lease: int, ttl: float) -> None:
+        if not await self._destination.renew(copied_lease(lease)):
+            await self._destination.grant(copied_lease(lease), ttl)

@@ -1,0 +1,154 @@
+"""Marker keys, which record in the destination that its keys were written by a mirror.
+
+Each partition of the destination has one marker. Every write of the mirror is a txn that checks
+the marker's value and replaces it. This has three effects:
+
+- A write that is delayed or retried cannot be applied after a later one.
+- When a second mirror replaces the marker, the first one cannot write any more.
+- A revision that did not change the marker was written by another client.
+"""
+
+import hashlib
+import itertools
+import json
+import secrets
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.mirror.scope import MARKER_PREFIX, Scope, quoted
+from kvorum_cli.mirror.store import Entry, Revisions, Store, partition_in
+
+OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
+
+
+class Marker(NamedTuple):
+    """The contents of a marker key. The default stands for an absent or unreadable marker."""
+
+    origin: str = ""
+    """A digest of the source's cluster id and the excluded prefixes."""
+    process: str = ""
+    source_revision: int = 0
+    """The sum of the source's revisions at the last write."""
+    large_key: str = ""
+    """The digest of a key that the mirror writes next, outside a txn."""
+    nonce: str = ""
+    revision: int = 0
+    """The revision of the destination that wrote the marker; not part of the stored value."""
+
+    def encode(self) -> bytes:
+        """Return the value of the marker key."""
+        return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
+
+    @classmethod
+    def decode(cls, entry: Entry | None) -> "Marker":
+        """Return the marker that is stored in `entry`."""
+        try:
+            marker = (
+                cls(**json.loads(entry.value or b""), revision=entry.revision) if entry else cls()
+            )
+        except (TypeError, ValueError):
+            return cls()
+        return marker if isinstance(marker.source_revision, int) else cls()
+
+    def covers(self, entry: Entry) -> bool:
+        """Return whether `entry` is not newer than the mirror's last write."""
+        return entry.revision <= self.revision or digest(entry.key) == self.large_key
+
+
+def digest(data: bytes) -> str:
+    """Return a short hexadecimal hash of `data`."""
+    return hashlib.blake2b(data, digest_size=8).hexdigest()
+
+
+class Markers:
+    """The markers of one mirror process, which copies `scope` from the cluster `source_id`."""
+
+    def __init__(self, destination: Store, scope: Scope, source_id: int) -> None:
+        self._destination = destination
+        self._scope = scope
+        origin = digest(repr((source_id, sorted(set(scope.excluded)))).encode())
+        self._own = Marker(origin, secrets.token_hex(8))
+        self._written: dict[int, Entry] = {}
+        self._keys: dict[int, bytes] = {}
+        tags = itertools.count()
+        while len(self._keys) < destination.partitions:
+            key = b"%b{%d}%b" % (MARKER_PREFIX, next(tags), scope.prefix)
+            self._keys.setdefault(partition_in(destination, key), key)
+        self.is_claimed = False
+        self.source_revision = 0
+        """The sum of the source's revisions, which the next write records."""
+
+    async def read(self, partition: int, revision: int = 0) -> Marker:
+        """Return the marker of `partition` as of `revision` (0 = now)."""
+        return Marker.decode(await self._destination.get(self._keys[partition], revision))
+
+    async def check_destination(self, revisions: Revisions) -> None:
+        """Raise Stop unless the destination, as of `revisions`, holds only keys that this or an
+        earlier process of the same mirror has written.
+        """
+        markers = {}
+        for partition, revision in revisions.items():
+            marker = await self.read(partition, revision)
+            if self.is_claimed and marker.process != self._own.process:
+                raise _taken_over()
+            markers[partition] = marker = marker if marker.origin == self._own.origin else Marker()
+            if marker.source_revision > self.source_revision:
+                raise Stop(
+                    Exit.CONFLICT,
+                    "the source has a lower revision than when it was last copied, so it was "
+                    f"probably emptied or restored; {OVERWRITE}",
+                )
+        async for entry in self._scope.scan(self._destination, revisions):
+            if not markers[partition_in(self._destination, entry.key)].covers(entry):
+                raise Stop(
+                    Exit.CONFLICT,
+                    f"the destination has the key {quoted(entry.key)}, which this mirror did not "
+                    f"write; select other keys with --prefix or --exclude; {OVERWRITE}",
+                )
+
+    async def claim(self, revisions: Revisions) -> None:
+        """Replace the markers of the partitions in `revisions`, which stops any other mirror."""
+        for partition in revisions:
+            entry = self._written[partition] = self._next(partition)
+            await self._destination.put(entry)
+        self.is_claimed = True
+
+    async def check_claim(self) -> None:
+        """Raise Stop if another mirror has replaced this one."""
+        if (await self.read(min(self._written))).process != self._own.process:
+            raise _taken_over()
+
+    async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
+        """Write `entries` atomically with a new marker, or raise Stop if another mirror has taken
+        over. `large_key` announces a key that the caller will then write outside a txn.
+        """
+        entry = self._next(partition, large_key)
+        if not await self._destination.write_if(self._written[partition], [*entries, entry]):
+            found = await self._destination.get(entry.key)
+            if found is None or found.value != entry.value:  # otherwise a retry failed the compare
+                raise _taken_over()
+        self._written[partition] = entry
+
+    async def release(self) -> None:
+        """Delete the markers, so that the destination's keys count as those of other clients."""
+        for entry in self._written.values():
+            found = await self._destination.get(entry.key)
+            if found and Marker.decode(found).process == self._own.process:
+                await self._destination.write_if(found, [Entry(entry.key, None)])
+
+    def _next(self, partition: int, large_key: bytes = b"") -> Entry:
+        marker = self._own._replace(
+            source_revision=self.source_revision,
+            large_key=digest(large_key) if large_key else "",
+            nonce=secrets.token_hex(8),
+        )
+        return Entry(self._keys[partition], marker.encode())
+
+
+def _taken_over() -> Stop:
+    return Stop(
+        Exit.LOST,
+        "another mirror has taken over this destination and prefix, or the keys under "
+        f"{quoted(MARKER_PREFIX)} were changed; run only one mirror for each prefix",
+    )

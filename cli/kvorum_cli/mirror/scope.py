@@ -1,0 +1,83 @@
+"""Selects the keys that a mirror copies, and compares them between two clusters."""
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from kvorum_cli.mirror.store import Entry, Revisions, Store
+from kvorum_cli.views.output import escape
+
+MARKER_PREFIX = b"kvorum-mirror/"
+"""Mirrors store their own state under this prefix, which is never copied or compared."""
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The keys that start with ``prefix``, but not with one of the ``excluded`` prefixes."""
+
+    prefix: bytes = b""
+    excluded: tuple[bytes, ...] = ()
+
+    def __contains__(self, key: bytes) -> bool:
+        return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
+
+    async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+        """Yield the selected keys of `store` as of `revisions`, in key order."""
+        async with aclosing(store.scan(self.prefix, revisions)) as entries:
+            async for entry in entries:
+                if entry.key in self:
+                    yield entry
+
+
+class Pair(NamedTuple):
+    """One key in both clusters. Where the key does not exist, the entry's value is None."""
+
+    source: Entry
+    destination: Entry
+
+    @property
+    def difference(self) -> str:
+        """How the destination differs: "missing", "extra", "value", "lease", or "" if equal."""
+        source, destination = self
+        if source.value != destination.value:
+            if destination.value is None:
+                return "missing"
+            return "extra" if source.value is None else "value"
+        return "" if copied_lease(source.lease) == copied_lease(destination.lease) else "lease"
+
+
+async def pairs(
+    source: AsyncGenerator[Entry, None], destination: AsyncGenerator[Entry, None]
+) -> AsyncIterator[Pair]:
+    """Merge two scans that are in key order, and yield one pair for each key in either."""
+    async with aclosing(source), aclosing(destination):
+        left, right = await anext(source, None), await anext(destination, None)
+        while left or right:
+            key = min(entry.key for entry in (left, right) if entry)
+            absent = Entry(key, None)
+            pair = Pair(
+                left if left and left.key == key else absent,
+                right if right and right.key == key else absent,
+            )
+            yield pair
+            if pair.source is left:
+                left = await anext(source, None)
+            if pair.destination is right:
+                right = await anext(destination, None)
+
+
+def copied_lease(lease: int) -> int:
+    """Return the id that a lease gets in the destination.
+
+    The id is unchanged unless it is negative, which etcd allows and kvorum does not.
+
+    >>> copied_lease(7), copied_lease(-7), copied_lease(-(2**63))
+    (7, 9223372036854775801, 1)
+    """
+    return lease if lease >= 0 else lease + 2**63 or 1
+
+
+def quoted(key: bytes) -> str:
+    """Return `key` in quotes for a message, with unprintable bytes escaped."""
+    return f"'{escape(key)}'"

@@ -1,0 +1,172 @@
+"""One attempt to copy the source and follow it, which lasts until a cluster fails.
+
+An attempt does not rely on a saved position. It compares a snapshot of the source with the
+destination, writes the differences, and then applies the changes after that snapshot. The first
+start, a restart after a crash and a restart after compaction are therefore the same procedure.
+"""
+
+import asyncio
+import time
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.mirror.leases import Leases
+from kvorum_cli.mirror.marker import OVERWRITE, Marker, Markers
+from kvorum_cli.mirror.progress import Display, Lag, Progress
+from kvorum_cli.mirror.scope import Pair, Scope, pairs, quoted
+from kvorum_cli.mirror.store import Changes, Entry, Interrupted, Revisions, Store, partition_in
+from kvorum_cli.mirror.writer import Writer
+
+REPORT_SECONDS = 1.0
+COPY_KEYS_MAX = 2000
+BUFFER_BYTES_MAX = 16 << 20
+"""Reading from the source pauses when this much data has not been written yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mirror:
+    """The parts of a mirror that outlast a single attempt."""
+
+    source: Store
+    destination: Store
+    scope: Scope
+    markers: Markers
+    progress: Progress
+    display: Display
+
+
+class ForeignWrite(Stop):
+    """Another client has changed a mirrored key in the destination."""
+
+    def __init__(self, key: bytes) -> None:
+        super().__init__(
+            Exit.CONFLICT,
+            f"another client changed the key {quoted(key)} in the destination, so the mirror has "
+            f"stopped; to continue, stop that client and restart the mirror; {OVERWRITE}",
+        )
+
+
+class Session:
+    """Runs one attempt. Its background tasks belong to the group `tasks`."""
+
+    def __init__(self, mirror: Mirror, tasks: asyncio.TaskGroup) -> None:
+        self._source, self._destination = mirror.source, mirror.destination
+        self._scope, self._markers = mirror.scope, mirror.markers
+        self._progress, self._display = mirror.progress, mirror.display
+        self._tasks = tasks
+        self.leases = Leases(self._source, self._destination, self._scope, tasks)
+        self._writer = Writer(self._destination, self._markers, self.leases, self._progress)
+        self._writing = asyncio.Lock()
+        self._position: Revisions = {}
+        """The revisions of the source up to which all changes have been written."""
+        self._buffer: asyncio.Queue[Changes] = asyncio.Queue()
+        self._buffered_bytes = 0
+
+    async def copy(self, *, overwrite: bool) -> None:
+        """Make the destination equal to a snapshot of the source.
+
+        Without `overwrite`, raise Stop if the destination holds keys of other clients.
+        """
+        source, destination, prefix = self._source, self._destination, self._scope.prefix
+        before = await destination.revisions(prefix)
+        self._markers.source_revision = sum((await source.revisions(prefix)).values())
+        total = await source.count(prefix)
+        if not overwrite:
+            await self._markers.check_destination(before)
+        await self._markers.claim(before)
+        claimed, self._position = (
+            await destination.revisions(prefix),
+            await source.revisions(prefix),
+        )
+        self._progress.state, self._progress.compared, self._progress.total = "copying", 0, total
+        self._tasks.create_task(self._watch_destination(claimed if overwrite else before))
+        self._tasks.create_task(self._report())
+        scans = self._scope.scan(source, self._position), self._scope.scan(destination, claimed)
+        page, size = [], 0
+        async for pair in pairs(*scans):
+            page.append(pair)
+            size += pair.source.size + pair.destination.size
+            if len(page) == COPY_KEYS_MAX or size > BUFFER_BYTES_MAX:
+                await self._copy_page(page)
+                page, size = [], 0
+        await self._copy_page(page)
+
+    async def _copy_page(self, page: list[Pair]) -> None:
+        async with self._writing:
+            # The leases of equal keys must be renewed too.
+            wanted = await self.leases.prepare([pair.source for pair in page])
+            await self._writer.write(
+                entry
+                for entry, pair in zip(wanted, page, strict=True)
+                if Pair(entry, pair.destination).difference
+            )
+        self._progress.compared += sum(entry.value is not None for entry in wanted)
+        self._progress.leases = len(self.leases.held)
+
+    async def follow(self) -> None:
+        """Apply the source's changes after the snapshot, until cancelled."""
+        self._progress.state = "following"
+        self._tasks.create_task(self._watch_source())
+        while True:
+            received = [await self._buffer.get()]
+            received += [self._buffer.get_nowait() for _ in range(self._buffer.qsize())]
+            self._buffered_bytes = 0
+            entries = [one for part in received for one in part.entries if one.key in self._scope]
+            async with self._writing:
+                self._markers.source_revision = sum(received[-1].position.values())
+                await self._writer.write(await self.leases.prepare(entries))
+            self._position = received[-1].position
+            for _ in received:
+                self._buffer.task_done()
+
+    async def _watch_source(self) -> None:
+        async with aclosing(self._source.watch(self._scope.prefix, self._position)) as watch:
+            async for changes in watch:
+                self._buffer.put_nowait(changes)
+                self._buffered_bytes += sum(entry.size for entry in changes.entries)
+                if self._buffered_bytes > BUFFER_BYTES_MAX:
+                    await self._buffer.join()
+
+    async def _watch_destination(self, after: Revisions) -> None:
+        """Handle every change in the destination that no mirror has made."""
+        markers: dict[int, tuple[int, Marker]] = {}
+        async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
+            async for changes in watch:
+                for entry in (one for one in changes.entries if one.key in self._scope):
+                    partition = partition_in(self._destination, entry.key)
+                    if partition not in markers or markers[partition][0] != entry.revision:
+                        marker = await self._markers.read(partition, entry.revision)
+                        markers[partition] = entry.revision, marker
+                    if not markers[partition][1].covers(entry):
+                        await self._handle_foreign_change(entry)
+
+    async def _handle_foreign_change(self, entry: Entry) -> None:
+        """Copy a key again if its lease has expired in the destination. Otherwise raise Stop."""
+        previous = await self._destination.get(entry.key, entry.revision - 1)
+        async with self._writing:
+            if entry.value is not None or previous is None or not previous.lease:
+                # Later writes may have advanced the markers, which would hide this change from
+                # the check at the next start.
+                with suppress(Stop):
+                    await self._markers.release()
+                raise ForeignWrite(entry.key)
+            if current := await self._source.get(entry.key):
+                await self._writer.write(await self.leases.prepare([current]))
+
+    async def _report(self) -> None:
+        """Print the progress periodically, and check that both clusters are still usable."""
+        progress, lag = self._progress, Lag()
+        while True:
+            progress.leases = len(self.leases.held)
+            self._display.show(progress)
+            reached = sum(self._position.values())
+            revisions = await self._source.revisions(self._scope.prefix)
+            if sum(revisions.values()) < reached:
+                raise Interrupted("the revision of the source has decreased")
+            lag.sample(time.monotonic(), revisions)
+            await self._markers.check_claim()
+            await asyncio.sleep(REPORT_SECONDS)
+            if progress.state == "following":
+                measured = lag.measure(time.monotonic(), self._position)
+                progress.lag_revisions, progress.lag_seconds = measured

@@ -1,0 +1,126 @@
+"""The operations that a mirror needs from a cluster, whether it is etcd or kvorum."""
+
+from collections.abc import AsyncGenerator, Sequence
+from typing import NamedTuple, Protocol, TypeAlias
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.wire.tokens import partition_of
+
+Revisions: TypeAlias = dict[int, int]
+"""A revision for each partition. Partitions are numbered from 1, and etcd has only one."""
+
+PROGRESS_SECONDS = 0.5
+"""How often a watch asks the server up to which revision it has sent all events."""
+
+
+class Entry(NamedTuple):
+    """A key as of ``revision``. ``value`` is None if the key is deleted."""
+
+    key: bytes
+    value: bytes | None
+    lease: int = 0
+    revision: int = 0
+
+    @property
+    def size(self) -> int:
+        """The number of bytes in the key and the value."""
+        return len(self.key) + len(self.value or b"")
+
+
+class Changes(NamedTuple):
+    """Consecutive watch events, and the revisions that the watch has reached with them."""
+
+    entries: list[Entry]
+    position: Revisions
+
+
+class LeaseState(NamedTuple):
+    """The TTL in seconds with which a lease was granted, and the keys that are attached to it."""
+
+    ttl: float
+    keys: Sequence[bytes]
+
+
+class Interrupted(Stop):
+    """A cluster is unavailable or has compacted a needed revision. A new attempt may succeed."""
+
+    def __init__(self, line: str) -> None:
+        super().__init__(Exit.UNAVAILABLE, line)
+
+
+class Rejected(Stop):
+    """A cluster has rejected a request, and would reject it again."""
+
+    def __init__(self, line: str) -> None:
+        super().__init__(Exit.REFUSED, line)
+
+
+class Invalid(Rejected):
+    """A request exceeds a limit of the cluster, or contains a key that the cluster forbids."""
+
+
+class LeaseMissing(Rejected):
+    """A request refers to a lease that does not exist or that belongs to another user."""
+
+
+class Store(Protocol):
+    """A connection to one cluster. Methods raise `Interrupted` or `Rejected` if they fail."""
+
+    cluster_id: int
+    partitions: int
+
+    async def connect(self) -> None:
+        """Contact the cluster, and set ``cluster_id`` and ``partitions``."""
+        ...
+
+    async def close(self) -> None:
+        """Close all connections."""
+        ...
+
+    async def revisions(self, prefix: bytes) -> Revisions:
+        """Return the current revision of each partition that can hold keys with `prefix`."""
+        ...
+
+    async def count(self, prefix: bytes) -> int:
+        """Return the current number of keys with `prefix`."""
+        ...
+
+    async def get(self, key: bytes, revision: int = 0) -> Entry | None:
+        """Return `key` as of `revision` (0 = now), or None if it does not exist."""
+        ...
+
+    def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
+        """Yield the keys with `prefix` as of `revisions`, in key order."""
+        ...
+
+    def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
+        """Yield the changes to keys with `prefix` that are newer than the revisions `after`."""
+        ...
+
+    async def put(self, entry: Entry) -> None:
+        """Write one key unconditionally."""
+        ...
+
+    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> bool:
+        """Put or delete `entries` atomically if the key of `expected` still has that value.
+
+        Return whether the condition held. A retry of a write that was applied may return False.
+        """
+        ...
+
+    async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
+        """Return the state of `lease`, or None if it has ended."""
+        ...
+
+    async def grant(self, lease: int, ttl: float) -> bool:
+        """Create a lease with the id `lease`. Return False if that id is already in use."""
+        ...
+
+    async def renew(self, lease: int) -> bool:
+        """Restart the TTL of `lease`. Return False if the lease has ended."""
+        ...
+
+
+def partition_in(store: Store, key: bytes) -> int:
+    """Return the number of the partition of `store` that holds `key`."""
+    return partition_of(key, store.partitions) + 1 if store.partitions > 1 else 1
