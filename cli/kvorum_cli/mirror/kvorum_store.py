@@ -93,7 +93,8 @@ class KvorumStore:
                     if time.monotonic() > progress_at:
                         progress_at = time.monotonic() + PROGRESS_SECONDS
                         with suppress(TimeoutError):
-                            await asyncio.wait_for(watch.request_progress(), PROGRESS_SECONDS)
+                            async with asyncio.timeout(PROGRESS_SECONDS):
+                                await watch.request_progress()
 
     async def put(self, entry: Entry) -> None:
         """Write one key unconditionally."""

@@ -15,7 +15,7 @@ SAMPLES_MAX = 100_000
 
 @dataclass(slots=True)
 class Progress:
-    """What a mirror has done. The field names are those of the JSON output."""
+    """The state and the counters of a mirror. The field names are those of the JSON output."""
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     compared: int = 0

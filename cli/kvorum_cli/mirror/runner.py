@@ -105,7 +105,8 @@ class Runner:
             display.end_line()
         if signals and self._session:
             with suppress(ExceptionGroup, TimeoutError):  # a cluster may be unavailable
-                await asyncio.wait_for(self._session.leases.renew_all(), LAST_RENEWAL_SECONDS_MAX)
+                async with asyncio.timeout(LAST_RENEWAL_SECONDS_MAX):
+                    await self._session.leases.renew_all()
         if signals and (self._once or signals[0] == signal.SIGINT):
             raise Stop(DIED_BY_SIGNAL + signals[0], "interrupted; run the same command to resume")
 
