@@ -27,6 +27,7 @@ from tests.chaos.topology import NAME_PREFIX
 SMALL_BYTES = 64 << 10
 
 SLOW_PATHS = (
+    "docs/examples/",
     "tests/chaos/",
     "tests/deploy/",
     "tests/etcd/",

@@ -6,7 +6,6 @@ shared, so only a hang should reach them.
 
 import asyncio
 import contextlib
-import itertools
 import os
 import shutil
 import signal
@@ -20,30 +19,17 @@ from pathlib import Path
 from typing import ClassVar, Self
 
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
+from kvorum.testing._ports import reserve_ports
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
 PATIENCE_SECONDS = 30.0
 POLL_SECONDS = 0.02
 
 
-PORTS = range(20_000, 32_000)
-"""Ports below the operating system's ephemeral range."""
-
-_first_ports = itertools.cycle(PORTS)
-for _ in range(os.getpid() * 61 % len(PORTS)):
-    next(_first_ports)  # concurrent test processes start at different ports
-
-
 def free_ports(count: int) -> range:
     """Return `count` consecutive free ports that this process has not used recently."""
-    while True:
-        ports = range(first := next(_first_ports), first + count)
-        with contextlib.ExitStack() as stack, contextlib.suppress(OSError):
-            for port in ports:
-                stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-            for _ in ports[1:]:
-                next(_first_ports)
-            return ports
+    with contextlib.ExitStack() as reservations:
+        return reserve_ports(count, reservations)
 
 
 _unlistened = socket.socket()

@@ -26,6 +26,7 @@ PACKAGES = {
     "kvorum": "client",
     "kvorum_cli": "cli",
     "kvorum_proto": "proto",
+    "kvorum_pytest": "client",
     "kvorum_server": "server",
 }
 SERVER_ONLY = {
@@ -66,7 +67,7 @@ def metadata(wheel: ZipFile) -> Message:
     return Parser().parsestr(wheel.read(name).decode())
 
 
-def test_wheel_contains_only_the_four_packages(wheel: ZipFile) -> None:
+def test_wheel_contains_only_the_packages(wheel: ZipFile) -> None:
     tops = {name.partition("/")[0] for name in wheel.namelist()}
     assert {top for top in tops if not top.endswith(".dist-info")} == set(PACKAGES)
     assert len(tops) == len(PACKAGES) + 1
@@ -92,11 +93,12 @@ def test_wheel_includes_proto_sources_and_type_stubs(wheel: ZipFile) -> None:
     assert expected <= set(wheel.namelist())
 
 
-def test_wheel_declares_console_scripts(wheel: ZipFile) -> None:
+def test_wheel_declares_entry_points(wheel: ZipFile) -> None:
     (name,) = (name for name in wheel.namelist() if name.endswith("entry_points.txt"))
     text = wheel.read(name).decode()
     assert "kvorum = kvorum_cli.main:main" in text
     assert "kvorum-server = kvorum_server.__main__:main" in text
+    assert "[pytest11]\nkvorum = kvorum_pytest" in text
 
 
 def test_metadata_has_version_license_and_python_requirement(metadata: Message) -> None:

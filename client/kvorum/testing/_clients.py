@@ -1,0 +1,40 @@
+"""Clients for test clusters. They ignore the `KVORUM_*` environment variables, which may hold the
+credentials and TLS settings of a real cluster.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import closing
+from types import MappingProxyType
+
+from kvorum._blocking import Blocking
+from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
+from kvorum._io.loop_thread import LoopThread
+
+
+class IsolatedAsyncClient(AsyncClient):
+    """An `AsyncClient` that ignores environment variables."""
+
+    _variables: Mapping[str, str] = MappingProxyType({})
+
+
+class IsolatedClient(Client):
+    """A blocking `Client` that ignores environment variables. It wraps and owns `client`."""
+
+    def __init__(self, client: IsolatedAsyncClient) -> None:
+        Blocking.__init__(self, client, LoopThread(client._caller.connections, client.close))
+
+
+def close_from_sync_code(client: AsyncClient) -> None:
+    """Close `client` from synchronous code, on the event loop that it last used if that is open."""
+    connections = client._caller.connections
+    pump = connections._pump or connections._watch_pump
+    if pump is None or pump.loop.is_closed():
+        # Unlike asyncio.run, this does not replace the thread's current event loop.
+        with closing(asyncio.new_event_loop()) as loop:
+            loop.run_until_complete(client.close())
+    elif pump.loop.is_running():
+        asyncio.run_coroutine_threadsafe(client.close(), pump.loop).result()
+    else:
+        pump.loop.run_until_complete(client.close())

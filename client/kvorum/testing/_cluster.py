@@ -1,0 +1,188 @@
+"""A temporary cluster of server processes on the loopback interface."""
+
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Self
+
+from kvorum._blocking_client import Client
+from kvorum._client import AsyncClient
+from kvorum._errors import KvorumError
+from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
+from kvorum.testing._node import POLL_SECONDS, WAIT_SECONDS, ClusterError, Node
+from kvorum.testing._ports import HOST, reserve_ports
+from kvorum.testing._watchdog import watchdog
+from kvorum_proto.server_extra import installation_problem
+
+REPLICAS_MAX = 3
+
+
+class Cluster:
+    """A temporary cluster of real server processes on free loopback ports, for tests.
+
+    The constructor starts the nodes and returns when the cluster serves requests. Use the cluster
+    as a context manager or call `close`. If the test process ends first, even by SIGKILL, the nodes
+    are killed and their data is deleted. The nodes ignore all `KVORUM_*` environment variables.
+
+    Args:
+        nodes: The number of nodes.
+        partitions: The number of partitions. Each has three replicas, or one per node if there are
+            fewer nodes.
+        options: Additional command-line arguments of `kvorum-server`, such as
+            `["--consensus", "paxos"]`.
+
+    Raises:
+        ClusterError: The `server` extra is not installed, or a node does not start. The message
+            includes the node's log.
+        ValueError: `nodes` or `partitions` is less than 1.
+
+    Example::
+
+        with Cluster(nodes=3) as cluster, cluster.client() as kv:
+            kv.put("greeting", "hello")
+            cluster.leader().kill()
+            assert kv.get("greeting").text == "hello"
+    """
+
+    nodes: tuple[Node, ...]
+    """All nodes, including those that are not running."""
+
+    def __init__(self, nodes: int = 3, *, partitions: int = 1, options: Sequence[str] = ()) -> None:
+        _check_arguments(nodes, partitions, options)
+        _check_installation()
+        with ExitStack() as stack:
+            temporary = tempfile.TemporaryDirectory(prefix="kvorum-test-")
+            directory = Path(stack.enter_context(temporary))
+            process_group = stack.enter_context(watchdog(directory))
+            ports = reserve_ports(nodes, stack)
+            addresses = {f"n{number}": f"{HOST}:{port}" for number, port in enumerate(ports, 1)}
+            arguments = [
+                *("--initial-cluster", ",".join(map("=".join, addresses.items()))),
+                *("--partitions", str(partitions)),
+                *("--replicas", str(min(nodes, REPLICAS_MAX))),
+                *options,
+            ]
+            self.nodes = tuple(
+                Node(name, address, directory, arguments, process_group)
+                for name, address in addresses.items()
+            )
+            for node in self.nodes:
+                stack.callback(node._close)
+                node._spawn()
+            self._wait_until_ready()
+            self._resources = stack.pop_all()
+
+    def __repr__(self) -> str:
+        return f"<Cluster {self.endpoints}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Kill all nodes and delete their data. Idempotent."""
+        self._resources.close()
+
+    @property
+    def endpoints(self) -> str:
+        """The comma-separated addresses of all nodes, in the form that clients accept."""
+        return ",".join(node.address for node in self.nodes)
+
+    def client(self, **options: Any) -> Client:
+        """Create a blocking client for this cluster that ignores `KVORUM_*` environment variables.
+
+        Args:
+            **options: Keyword arguments of `Client`, such as `namespace` or `timeout`.
+
+        Returns:
+            A new `Client`, which the caller must close.
+        """
+        return IsolatedClient(IsolatedAsyncClient(self.endpoints, **options))
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Create an asyncio client for this cluster that ignores `KVORUM_*` environment variables.
+
+        Args:
+            **options: Keyword arguments of `AsyncClient`, such as `namespace` or `timeout`.
+
+        Returns:
+            A new `AsyncClient`, which the caller must close.
+        """
+        return IsolatedAsyncClient(self.endpoints, **options)
+
+    def leader(self, group: int = 1, *, timeout: float = WAIT_SECONDS) -> Node:
+        """Wait until a node that is neither stopped nor paused leads a partition, and return it.
+
+        Args:
+            group: The number of the partition, as in `kv.partition_of(key).group`.
+            timeout: The maximum wait in seconds.
+
+        Returns:
+            The leader's `Node`.
+
+        Raises:
+            ClusterError: The partition has no leader after `timeout` seconds.
+        """
+        deadline = time.monotonic() + timeout
+        while (leader := self._find_leader(group)) is None:
+            if time.monotonic() > deadline:
+                raise self._error(
+                    f"partition {group} has no leader after {timeout:g} seconds; check that it "
+                    "exists, and start or resume a majority of its nodes"
+                )
+            threading.Event().wait(POLL_SECONDS)
+        return leader
+
+    def _find_leader(self, group: int) -> Node | None:
+        replicas = [
+            (node, replica)
+            for node in self.nodes
+            if (status := node._status()) is not None
+            for replica in status.groups
+            if replica.group == group
+        ]
+        for node, replica in replicas:
+            # A node that has just resumed may still report that it leads, in an outdated term.
+            if replica.role == "leader" and all(one.term <= replica.term for _, one in replicas):
+                return node
+        return None
+
+    def _wait_until_ready(self) -> None:
+        for node in self.nodes:
+            node._wait_until_responsive()
+        try:
+            with self.client(timeout=WAIT_SECONDS) as kv:
+                kv.count()  # needs a leader in every partition
+        except KvorumError as error:
+            raise self._error(
+                f"the test cluster started but does not serve requests ({error}); check the "
+                "server options and the logs below"
+            ) from None
+
+    def _error(self, problem: str) -> ClusterError:
+        return ClusterError("\n".join([problem, *(node._log_tail() for node in self.nodes)]))
+
+
+def _check_arguments(nodes: int, partitions: int, options: Sequence[str]) -> None:
+    for name, number in (("nodes", nodes), ("partitions", partitions)):
+        if not isinstance(number, int):
+            raise TypeError(f"{name} is {number!r}; it must be an integer")
+        if number < 1:
+            raise ValueError(f"{name} is {number}; it must be at least 1")
+    if isinstance(options, str) or not all(isinstance(option, str) for option in options):
+        raise TypeError(
+            f"options is {options!r}; it must be a list of strings, such as ['--tick-ms', '10']"
+        )
+
+
+def _check_installation() -> None:
+    if sys.platform == "win32":
+        raise ClusterError("cannot start a test cluster on Windows; use Linux, macOS or WSL")
+    if problem := installation_problem():
+        raise ClusterError(f"cannot start a test cluster because {problem}")

@@ -1,0 +1,199 @@
+"""One server process of a test cluster."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from kvorum._errors import KvorumError
+from kvorum._types import NodeStatus
+from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
+
+WAIT_SECONDS = 60.0
+"""The limit of every wait. It is long because test machines are often overloaded."""
+POLL_SECONDS = 0.02
+STATUS_SECONDS = 1.0
+LOG_LINES_SHOWN = 50
+
+
+class ClusterError(RuntimeError):
+    """A test cluster or one of its nodes could not be started, stopped or controlled."""
+
+
+class Node:
+    """One `kvorum-server` process of a test `Cluster`. Get it from `Cluster.nodes`.
+
+    The node keeps its address, data and log across restarts. All methods block until they are done.
+    """
+
+    name: str
+    """The node's name in the cluster: `n1`, `n2` and so on."""
+    address: str
+    """The node's `host:port`."""
+
+    def __init__(
+        self, name: str, address: str, directory: Path, options: Sequence[str], process_group: int
+    ) -> None:
+        self.name = name
+        self.address = address
+        self._log_path = directory / f"{name}.log"
+        # -P keeps the application's modules in the working directory from shadowing the server's.
+        self._command = [sys.executable, "-P", "-m", "kvorum_server", *options]
+        self._command += ["--name", name, "--listen", address, "--data", str(directory / name)]
+        self._process_group = process_group
+        self._process: subprocess.Popen[bytes] | None = None
+        self._paused = False
+        self._final_log: str | None = None
+
+    def __repr__(self) -> str:
+        state = "paused" if self.paused else "running" if self.running else "stopped"
+        return f"<Node {self.name} at {self.address}, {state}>"
+
+    @property
+    def running(self) -> bool:
+        """Whether the node's process exists. A paused node counts as running."""
+        return self._process is not None and self._process.poll() is None
+
+    @property
+    def paused(self) -> bool:
+        """Whether the node's process is suspended by `pause`."""
+        return self._paused and self.running
+
+    @property
+    def log(self) -> str:
+        """Everything that the node has logged. It stays available after the cluster is closed."""
+        if self._final_log is not None:
+            return self._final_log
+        try:
+            return self._log_path.read_text(encoding="utf-8", errors="replace")
+        except FileNotFoundError:
+            return ""
+
+    def start(self) -> None:
+        """Start the node with its existing data, and wait until it responds.
+
+        Raises:
+            ClusterError: The node is already running, exits, or does not respond in 60 seconds.
+        """
+        self._spawn()
+        self._wait_until_responsive()
+
+    def kill(self) -> None:
+        """Crash the node with SIGKILL, and wait until it has exited. Does nothing if it is not
+        running.
+        """
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+
+    def stop(self) -> None:
+        """Shut the node down gracefully with SIGTERM, and wait until it has exited. Does nothing if
+        it is not running.
+
+        Raises:
+            ClusterError: The node does not exit in 60 seconds.
+        """
+        if self._process is None:
+            return
+        self._process.terminate()
+        self._process.send_signal(signal.SIGCONT)
+        self._paused = False
+        try:
+            self._process.wait(WAIT_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise self._error(f"did not exit in {WAIT_SECONDS:g} seconds; use kill()") from None
+
+    def restart(self) -> None:
+        """Kill the node if it is running, start it again, and wait until it responds.
+
+        Raises:
+            ClusterError: The node exits, or does not respond in 60 seconds.
+        """
+        self.kill()
+        self.start()
+
+    def pause(self) -> None:
+        """Suspend the node with SIGSTOP. Its connections stay open, but it does not respond.
+
+        Raises:
+            ClusterError: The node is not running.
+        """
+        self._require_running("pause").send_signal(signal.SIGSTOP)
+        self._paused = True
+
+    def resume(self) -> None:
+        """Let a paused node continue.
+
+        Raises:
+            ClusterError: The node is not running.
+        """
+        self._require_running("resume").send_signal(signal.SIGCONT)
+        self._paused = False
+
+    def _require_running(self, action: str) -> subprocess.Popen[bytes]:
+        if self._process is None or not self.running:
+            raise ClusterError(
+                f"cannot {action} node {self.name} because it is not running; call start() first"
+            )
+        return self._process
+
+    def _spawn(self) -> None:
+        if self._final_log is not None:
+            raise ClusterError(
+                f"cannot start node {self.name} because its cluster is closed; create a new Cluster"
+            )
+        if self.running:
+            raise ClusterError(f"node {self.name} is already running; use restart() or resume()")
+        # The server reads its options from KVORUM_* and does not start with assertions disabled.
+        environment = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith("KVORUM_") and name != "PYTHONOPTIMIZE"
+        }
+        with self._log_path.open("ab") as log:
+            self._process = subprocess.Popen(
+                self._command,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment | {"PYTHONUNBUFFERED": "1"},
+                process_group=self._process_group,
+            )
+        self._paused = False
+
+    def _wait_until_responsive(self) -> None:
+        assert self._process is not None
+        deadline = time.monotonic() + WAIT_SECONDS
+        while self._status() is None:
+            with suppress(subprocess.TimeoutExpired):
+                code = self._process.wait(POLL_SECONDS)
+                raise self._error(f"exited with code {code} during startup; its log has the cause")
+            if time.monotonic() > deadline:
+                raise self._error(
+                    f"did not respond in {WAIT_SECONDS:g} seconds; check its log and the "
+                    "machine's load"
+                )
+
+    def _status(self) -> NodeStatus | None:
+        """Return the status that the node reports, or None if it does not respond."""
+        if self.paused or not self.running:
+            return None
+        client = IsolatedAsyncClient(self.address, timeout=STATUS_SECONDS)
+        with IsolatedClient(client) as kv, suppress(KvorumError):
+            return kv.status(self.address)
+        return None
+
+    def _close(self) -> None:
+        """Kill the node permanently, and keep its log in memory."""
+        self.kill()
+        self._final_log = self.log
+
+    def _log_tail(self) -> str:
+        return "\n".join([f"--- log of {self.name} ---", *self.log.splitlines()[-LOG_LINES_SHOWN:]])
+
+    def _error(self, problem: str) -> ClusterError:
+        return ClusterError(f"node {self.name} {problem}\n{self._log_tail()}")
