@@ -63,6 +63,7 @@ HOMES: dict[str, tuple[str, ...]] = {
     "grpc_reflection": ("kvorum_server.clients.reflection_service",),
     "ngh2": ("kvorum_server.transport.http2.engine",),
     "prometheus_client": ("kvorum_server.http.metrics",),
+    "pytest": ("kvorum_pytest",),
     "rich": ("kvorum_cli",),
     "rocksdict": ("kvorum_server.storage.cursor", "kvorum_server.storage.rocksdb"),
     "structlog": ("kvorum_server.node.logs",),
