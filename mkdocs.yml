@@ -52,6 +52,7 @@ nav:
       - guide/transactions.md
       - guide/watches.md
       - guide/coordination.md
+      - guide/testing.md
       - guide/other-languages.md
       - guide/from-etcd.md
   - Operations:
