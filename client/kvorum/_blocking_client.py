@@ -121,6 +121,8 @@ class Client(Blocking[AsyncClient]):
     get = blocking(AsyncClient.get)
     get_many = blocking(AsyncClient.get_many)
     scan = iterating(AsyncClient.scan)
+    list_level = iterating(AsyncClient.list_level)
+    history = blocking(AsyncClient.history)
     count = blocking(AsyncClient.count)
     watch = plain(AsyncClient.watch, BlockingWatch)
     view = plain(AsyncClient.view, BlockingView)

@@ -24,6 +24,7 @@ from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
 from kvorum._io.login import login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
+from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
 from kvorum._operations import as_seconds
@@ -40,6 +41,7 @@ class AsyncClient(
     RecipeMethods,
     TransactionMethods,
     LeaseMethods,
+    BrowsingMethods,
     BackupMethods,
     ClusterMethods,
     PartitionMethods,

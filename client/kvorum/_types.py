@@ -135,6 +135,26 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True)
+class LevelEntry:
+    """A key, or the common prefix of several keys, in a listing of one level of keys.
+
+    Returned by `AsyncClient.list_level`; users do not construct it.
+
+    Attributes:
+        key: The whole key, or the common prefix up to and including the delimiter.
+        item: The key's item, or None for a common prefix.
+    """
+
+    key: bytes
+    item: Item | None
+
+    @property
+    def is_prefix(self) -> bool:
+        """Whether the entry is a common prefix, which can be listed like a subdirectory."""
+        return self.item is None
+
+
+@dataclass(frozen=True, slots=True)
 class PutResult:
     """The result of a put.
 

@@ -475,7 +475,7 @@ class KeyValue:
         if revision:
             message.revision = as_whole(revision, "revision")
         if max_staleness is not None:
-            _allow_staleness(query, max_staleness)
+            allow_staleness(query, max_staleness)
         table = self._caller.dispatcher.table
         if table is None:
             table = await self._caller.table("get", timeout)
@@ -515,7 +515,7 @@ class KeyValue:
         names = list(dict.fromkeys(map(as_key, keys)))
         template, stale = Query(), max_staleness is not None
         if max_staleness is not None:
-            _allow_staleness(template, max_staleness)
+            allow_staleness(template, max_staleness)
         table = await self._caller.table("get", timeout)
 
         def start(name: bytes) -> Pending[Item | None]:
@@ -586,7 +586,7 @@ class KeyValue:
         query.range.reverse, query.range.keys_only = reverse, keys_only
         query.range.revision = as_whole(revision, "revision")
         if max_staleness is not None:
-            _allow_staleness(query, max_staleness)
+            allow_staleness(query, max_staleness)
 
         async def pages() -> AsyncIterator[Iterable[Item]]:
             table = await self._caller.table("scan", timeout)
@@ -649,7 +649,7 @@ class KeyValue:
         query = Query()
         query.range.key, query.range.range_end, query.range.count_only = key, range_end, True
         if max_staleness is not None:
-            _allow_staleness(query, max_staleness)
+            allow_staleness(query, max_staleness)
         table = await self._caller.table("count", timeout)
         calls = []
         for group in table.groups_of_range(key, range_end):
@@ -794,7 +794,7 @@ class KeyValue:
         return Field("mod_revision", key, end)
 
 
-def _allow_staleness(query: Query, max_staleness: Duration) -> None:
+def allow_staleness(query: Query, max_staleness: Duration) -> None:
     seconds = as_seconds(max_staleness)
     if not 0 <= seconds * 1000 <= STALENESS_MS_MAX:
         raise InvalidRequest(f"max_staleness is {seconds} s; it must be between 0 and 1,000,000")

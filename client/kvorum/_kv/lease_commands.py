@@ -10,8 +10,8 @@ from kvorum._errors import KvorumError, LeaseNotFound
 from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS
-from kvorum._operations import as_int64, as_ttl_ms
-from kvorum._types import Duration, LeaseInfo
+from kvorum._operations import as_int64, as_key, as_ttl_ms
+from kvorum._types import Bytes, Duration, LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
 
 T = TypeVar("T")
@@ -134,11 +134,16 @@ class LeaseMethods(KeyValue):
             raise errors[0]
         return sum(deleted.values())
 
-    async def lease_info(self, lease: int, *, timeout: Duration | None = None) -> LeaseInfo | None:
+    async def lease_info(
+        self, lease: int, *, of_key: Bytes | None = None, timeout: Duration | None = None
+    ) -> LeaseInfo | None:
         """Return the state of a lease, including its keys.
 
         Args:
             lease: The id of the lease.
+            of_key: Read the lease only in this key's partition, and omit its keys. Use this for the
+                remaining time of an `Item`: keys with a `ttl` in different partitions can have
+                unrelated leases with the same id.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -151,6 +156,11 @@ class LeaseMethods(KeyValue):
             assert (await kv.lease_info(lease)).keys == (b"worker/1",)
         """
         table = await self._caller.table("lease", timeout)
+        if of_key is not None:
+            query = Query()
+            query.lease.lease = as_int64(lease, "lease")
+            route = self._caller.route(table, as_key(of_key, "of_key"))
+            return (await self._caller.query(route, query, LEASE, timeout))[0]
         parts = [await self._lease_info_in_group(lease, group, timeout) for group in table.groups]
         info = _merge_parts([part for part in parts if part is not None])
         if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:

@@ -335,7 +335,7 @@ class Watch:
     async def _present(self) -> AsyncIterator[Iterable[Event]]:
         await self._begin()
         async for page in self._items_before(self._begins):
-            yield [_put_of(item) for item in page]
+            yield [put_of(item) for item in page]
 
     def _items_before(self, begins: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
         """Iterate over the watched range's contents just before the watch starts, page by page.
@@ -465,7 +465,7 @@ def _as_places(given: Any) -> dict[int, int]:
         ) from None
 
 
-def _put_of(item: Item) -> Event:
+def put_of(item: Item) -> Event:
     return Event(
         "put",
         item.key,
