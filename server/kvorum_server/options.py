@@ -13,6 +13,7 @@ import textwrap
 import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from fractions import Fraction
 from importlib import metadata
 from pathlib import Path
 from typing import NoReturn
@@ -85,7 +86,7 @@ CHOICES: Mapping[str, tuple[str, ...]] = {
 _KUBERNETES_VARIABLE = re.compile(
     r"KVORUM_(\w+_)?(SERVICE_(HOST|PORT(_\w+)?)|PORT(_\d+_(TCP|UDP)(_(PROTO|PORT|ADDR))?)?)"
 )
-_AMOUNT = re.compile(r"(-?[0-9]{1,18}) ?([A-Za-z]*)")
+_AMOUNT = re.compile(r"(-?[0-9]{1,18}(?:\.[0-9]{1,9}(?= ?[A-Za-z]))?) ?([A-Za-z]*)")
 _SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "bytes": {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10},
     "ms": {"h": 3_600_000, "min": 60_000, "s": 1000, "ms": 1},
@@ -93,6 +94,14 @@ _SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "ticks": {},
     "number": {},
 }
+"""The suffixes with which values are shown, largest first."""
+_INPUT_SUFFIXES: Mapping[str, Mapping[str, int]] = {
+    **_SUFFIXES,
+    "bytes": {**_SUFFIXES["bytes"], "GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1},
+    "ms": {"d": 86_400_000, **_SUFFIXES["ms"], "m": 60_000},
+}
+LISTS = frozenset({"initial_cluster", "join", "http_hosts", "tls_user_san", "audit_prefixes"})
+"""The options that hold comma-separated items, which a TOML file may also give as an array."""
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
 _ZONE_LENGTH_MAX = 150
 """Short enough for the names inside the zone to fit the DNS length limit."""
@@ -310,6 +319,10 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
     """
     if _OPTIONS[name].type is int:
         return _convert_amount(name, given)
+    if name in LISTS and isinstance(given.value, list):
+        if not all(isinstance(one, str) and one and "," not in one for one in given.value):
+            raise given.invalid("each array item must be a non-empty quoted string without a comma")
+        given = _RawValue(given.origin, ",".join(given.value))
     if not isinstance(given.value, str):
         raise given.invalid("the value must be a quoted string")
     if _OPTIONS[name].type is Path:
@@ -331,19 +344,23 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
 
 
 def _convert_amount(name: str, given: _RawValue) -> int:
-    """Parse an integer with an optional suffix, such as ``64MiB`` or ``10min``.
+    """Parse a number with an optional suffix, such as ``64MiB``, ``1.5GB`` or ``7d``.
 
-    Sizes accept KiB, MiB and GiB; times accept ms, s, min and h. Without a suffix, the unit is the
-    one in the option's name.
+    Without a suffix, the unit is the one in the option's name. The result must be an integer.
     """
-    suffixes = _SUFFIXES[unit_of(name)]
+    unit = unit_of(name)
+    suffixes = _INPUT_SUFFIXES[unit]
     minimum = _OPTIONS[name].metadata["minimum"]
+    # Sizes ignore case. Times do not, because "M" could mean months.
+    fold = str.lower if unit == "bytes" else str
+    factors = {"": 1} | {fold(suffix): factor for suffix, factor in suffixes.items()}
     amount = _AMOUNT.fullmatch(str(given.value))
-    factor = {"": 1, **suffixes}.get(amount[2]) if amount else None
-    if amount is None or factor is None or (value := int(amount[1]) * factor) < minimum:
+    factor = factors.get(fold(amount[2])) if amount else None
+    value = Fraction(amount[1]) * factor if amount and factor else None
+    if value is None or value.denominator != 1 or value < minimum:
         with_suffix = f", with or without {', '.join(suffixes)}" if suffixes else ""
         raise given.invalid(f"the value must be an integer of at least {minimum}{with_suffix}")
-    return value
+    return int(value)
 
 
 def _check_cluster_options(config: Config) -> None:
@@ -377,7 +394,8 @@ def _parser() -> argparse.ArgumentParser:
             Every option is also an environment variable ({variable_of("tick_ms")}=25) and a
             key of the TOML file (tick_ms = 25). Flags override the environment, which
             overrides the file. Defaults are shown in brackets. BYTES accepts the suffixes
-            KiB, MiB and GiB; MS accepts ms, s, min and h. Examples: 64MiB, 10min.
+            KiB, MiB and GiB (powers of 1024) and kB, MB and GB (powers of 1000); MS
+            accepts ms, s, min, h and d. Examples: 64MiB, 10min, 7d.
 
             Tools for the data directory of a stopped node (each has its own --help):
               kvorum-server verify   check the directory without changing it

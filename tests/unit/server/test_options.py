@@ -109,9 +109,44 @@ def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> N
 
 def test_size_suffix_on_duration_is_rejected() -> None:
     assert reason(["--tick-ms", "1MiB"]) == (
-        "--tick-ms is '1MiB'; the value must be an integer of at least 1, with or without h, min, "
-        "s, ms"
+        "--tick-ms is '1MiB'; the value must be an integer of at least 1, with or without d, h, "
+        "min, s, ms, m"
     )
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("history_age_ms", "7d", 604_800_000),
+        ("history_age_ms", "5m", 300_000),
+        ("history_age_ms", "1.5h", 5_400_000),
+        ("block_cache_bytes", "64MB", 64_000_000),
+        ("block_cache_bytes", "1.5 gb", 1_500_000_000),
+        ("block_cache_bytes", "64mib", 64 * MIB),
+    ],
+)
+def test_suffix_works_in_every_source(name: str, text: str, expected: int, tmp_path: Path) -> None:
+    file = write(tmp_path / "node.toml", f'{name} = "{text}"\n')
+    configs = [
+        load([flag_of(name), text], {}),
+        load([], {variable_of(name): text}),
+        load(["--config", file], {}),
+    ]
+    assert [getattr(config, name) for config in configs] == [expected] * 3
+
+
+@pytest.mark.parametrize("text", ["1M", "1.5ms", "2.0"])
+def test_ambiguous_or_fractional_duration_is_rejected(text: str) -> None:
+    assert "must be an integer" in reason(["--history-age-ms", text])
+
+
+def test_toml_array_is_accepted_for_list_options(tmp_path: Path) -> None:
+    text = 'initial_cluster = ["n1=a:1", "n2=b:1"]\naudit_prefixes = []\n'
+    config = load(["--config", write(tmp_path / "good.toml", text)], {})
+    assert (config.initial_cluster, config.audit_prefixes) == ("n1=a:1,n2=b:1", "")
+    for items in ('["a,b"]', "[1]", '[""]'):
+        file = write(tmp_path / "bad.toml", f"audit_prefixes = {items}\n")
+        assert "each array item must be" in reason(["--config", file])
 
 
 def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
