@@ -53,6 +53,7 @@ nav:
       - guide/watches.md
       - guide/coordination.md
       - guide/testing.md
+      - guide/moving-keys.md
       - guide/other-languages.md
       - guide/from-etcd.md
   - Operations:

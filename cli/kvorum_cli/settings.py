@@ -15,6 +15,7 @@ import asyncio
 import dataclasses
 import difflib
 import functools
+import keyword
 import math
 import os
 from collections import UserDict
@@ -477,7 +478,8 @@ class LazyCommands(UserDict[str, Any]):
     def __getitem__(self, name: str) -> click.Command:
         command = super().__getitem__(name)
         if isinstance(command, str):
-            command = self.data[name] = getattr(import_module(command), name)
+            function = f"{name}_" if keyword.iskeyword(name) else name
+            command = self.data[name] = getattr(import_module(command), function)
         return cast("click.Command", command)
 
 

@@ -23,7 +23,7 @@ def decode_text(data: bytes) -> str:
     Traceback (most recent call last):
     ValueError: line 2 is not UTF-8; save the file as UTF-8
     """
-    encoding = _encoding_of(data)
+    encoding = encoding_of(data)
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
@@ -33,7 +33,8 @@ def decode_text(data: bytes) -> str:
     return text if "\n" in text else text.replace("\r", "\n")
 
 
-def _encoding_of(data: bytes) -> str:
+def encoding_of(data: bytes) -> str:
+    """Return the name of the codec for a text file, detected from its first two bytes."""
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "utf-16"
     match [byte == 0 for byte in data[:2]]:  # a NUL byte here implies UTF-16

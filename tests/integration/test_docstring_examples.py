@@ -36,6 +36,7 @@ PAGES = (
     "docs/guide/client.md",
     "docs/guide/coordination.md",
     "docs/guide/data-model.md",
+    "docs/guide/moving-keys.md",
     "docs/guide/transactions.md",
     "docs/guide/values.md",
     "docs/reference/errors.md",

@@ -9,26 +9,15 @@ Progress bars are shown only on a terminal.
 
 from __future__ import annotations
 
-import contextlib
-import os
-import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
 import click
-from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    DownloadColumn,
-    Progress,
-    TextColumn,
-    TimeRemainingColumn,
-    TransferSpeedColumn,
-)
 
-from kvorum import BackupSummary
-from kvorum_cli.commands.restore import Options, Show, restore_here, restore_one
+from kvorum_cli.commands.new_file import new_file
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.commands.restore import Options, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
     Command,
@@ -41,7 +30,6 @@ from kvorum_cli.settings import (
 )
 from kvorum_cli.views.output import as_typed, write_json, write_line
 from kvorum_cli.views.table import human_size
-from kvorum_proto.user_files import private_opener
 from kvorum_proto.wire.backup_file import (
     FORMAT,
     BackupContents,
@@ -92,21 +80,16 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
     The cluster keeps serving requests. The file contains the state at one revision, including every
     write that was acknowledged before the backup started.
     """
-    if file.exists() and not file.is_file():
-        raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
-    if file.exists() and not force:
-        raise Stop(
-            Exit.REFUSED, f"{file} exists; use --force to replace it, or choose another path"
+    with new_file(file, force=force) as opened, progress_bar("saving") as show:
+        summary = call(
+            lambda client: client.backup(
+                opened,
+                source=source,
+                without=without,
+                progress=lambda items, size_bytes: show(_count(items), size_bytes, None),
+            ),
+            str(file),
         )
-    part = file.with_name(f".{file.name}.{os.getpid()}.part")
-    try:
-        summary = _save(file, part, source, without)
-        part.replace(file)
-        _sync_directory(file.parent)
-    except OSError as error:
-        raise Stop(Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}") from None
-    finally:
-        part.unlink(missing_ok=True)
     if settings().json:
         write_json(
             {
@@ -123,34 +106,6 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
         f"saved {_count(summary.items)} at {_revisions(dict(summary.revisions))} to {file}, "
         f"{human_size(summary.size_bytes)}"
     )
-
-
-def _save(file: Path, part: Path, source: str, without: tuple[int, ...]) -> BackupSummary:
-    """Write a backup to the temporary file `part`, and sync that file to disk.
-
-    Raise Stop if a request to the cluster fails, and OSError if the file cannot be written.
-    """
-    with open(part, "xb", opener=private_opener) as opened, _progress_bar("saving") as show:
-        summary = call(
-            lambda client: client.backup(
-                opened,
-                source=source,
-                without=without,
-                progress=lambda items, size_bytes: show(_count(items), size_bytes, None),
-            ),
-            str(file),
-        )
-        opened.flush()
-        os.fsync(opened.fileno())
-    return summary
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 # --- Inspect ---
@@ -182,7 +137,7 @@ def inspect(file: Path) -> None:
 def _read(file: Path) -> BackupContents:
     """Verify the whole file and return its summary. Raise Stop on failure."""
     try:
-        with file.open("rb") as opened, _progress_bar("reading") as show:
+        with file.open("rb") as opened, progress_bar("reading") as show:
 
             def progress(reader: BackupReader) -> None:
                 show("", reader.offset, reader.size_bytes)
@@ -343,7 +298,7 @@ def restore(
         write_quorum=write_quorum,
         without_users=without_users,
     )
-    with _progress_bar("restoring") as show:
+    with progress_bar("restoring") as show:
         if name and initial_cluster and token:
             restored = restore_one(options, data, name, initial_cluster, token, show)
         else:
@@ -382,28 +337,3 @@ def _revisions(revisions: dict[int, int]) -> str:
     if len(revisions) == 1:
         return f"revision {next(iter(revisions.values()))}"
     return f"the revisions of {len(revisions)} partitions"
-
-
-@contextlib.contextmanager
-def _progress_bar(activity: str) -> Iterator[Show]:
-    """Show a progress bar on standard error if it is a terminal."""
-    if not sys.stderr.isatty() or settings().json:
-        yield lambda words, done_bytes, total_bytes: None
-        return
-    progress = Progress(
-        TextColumn("{task.description}"),
-        BarColumn(),
-        DownloadColumn(),
-        TransferSpeedColumn(),
-        TextColumn("{task.fields[words]}"),
-        TimeRemainingColumn(),
-        console=Console(stderr=True),
-        transient=True,
-    )
-    task = progress.add_task(activity, total=None, words="")
-
-    def show(words: str, done_bytes: int, total_bytes: int | None) -> None:
-        progress.update(task, completed=done_bytes, total=total_bytes, words=words)
-
-    with progress:
-        yield show

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import warnings
 from collections.abc import Callable
 from io import UnsupportedOperation
 
@@ -21,6 +22,7 @@ from kvorum_cli.settings import Command, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
     json_item,
+    key_count,
     write_json,
     write_line,
     write_note,
@@ -69,7 +71,7 @@ def put(
     if ttl is not None and lease is not None:
         raise click.UsageError("give either --ttl or --lease, not both")
     name = os.fsencode(key)
-    done = call(lambda client: client.put(name, content, ttl=ttl, lease=lease), _name(key))
+    done = call(lambda client: client.put(name, content, ttl=ttl, lease=lease), quoted_key(key))
     _print_revision(done)
 
 
@@ -98,7 +100,9 @@ def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
     unchanged to a pipe or file. Reads are linearizable unless --stale is given.
     """
     name = os.fsencode(key)
-    item = call(lambda client: client.get(name, revision=at or 0, max_staleness=stale), _name(key))
+    item = call(
+        lambda client: client.get(name, revision=at or 0, max_staleness=stale), quoted_key(key)
+    )
     if item is None:
         raise _not_found(key, at)
     if settings().json:
@@ -143,13 +147,13 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
     if settings().json:
         write_json({"deleted": gone.deleted, "revision": gone.revision})
     else:
-        keys = "1 key" if gone.deleted == 1 else f"{gone.deleted} keys"
+        keys = key_count(gone.deleted)
         # A range across partitions has no revision, because each partition has its own.
         write_line(f"deleted {keys}" + (f", revision {gone.revision}" if gone.revision else ""))
 
 
 def _delete_one(key: str) -> None:
-    done = call(lambda client: client.delete(os.fsencode(key)), _name(key))
+    done = call(lambda client: client.delete(os.fsencode(key)), quoted_key(key))
     if settings().json:
         write_json({"deleted": int(done.deleted), "revision": done.revision})
     elif done.deleted:
@@ -276,6 +280,12 @@ def item_line(item: Item, *, keys_only: bool = False) -> str:
 @click.option("--expect-absent", is_flag=True, help="Require KEY not to exist.")
 @click.option("--set", "value", metavar="VALUE", help="The new value.")
 @click.option("--set-file", metavar="PATH", help="Read the new value from this file.")
+@click.option("--ttl", type=Seconds(), metavar="SECONDS", help="Delete KEY after this time.")
+@click.option(
+    "--keep-ttl/--no-keep-ttl",
+    default=None,
+    help="Keep or remove KEY's ttl or lease. [remove, with a warning]",
+)
 def cas(
     key: str,
     expect: str | None,
@@ -283,12 +293,16 @@ def cas(
     expect_absent: bool,
     value: str | None,
     set_file: str | None,
+    ttl: float | None,
+    keep_ttl: bool | None,
 ) -> None:
     """Set KEY only if it has the expected value.
 
     The comparison and the write are atomic. Exits with 3 if the comparison fails. One of the values
     may be '-' for standard input.
     """
+    if keep_ttl and ttl is not None:
+        raise click.UsageError("give either --ttl or --keep-ttl, not both")
     if (expect, expect_file, value, set_file).count(STANDARD_INPUT) > 1:
         raise click.UsageError("only one of the values can be read from standard input")
     expected = read_value("--expect", expect, "--expect-file", expect_file)
@@ -298,15 +312,32 @@ def cas(
     if content is None:
         raise click.UsageError("the new value is missing: give --set or --set-file")
     name = os.fsencode(key)
-    done = call(lambda client: _compare_and_set(client, name, content, expected), _name(key))
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", UserWarning)
+        done = call(
+            lambda client: _compare_and_set(client, name, content, expected, ttl, keep_ttl),
+            quoted_key(key),
+        )
+    if any("keep_ttl" in str(warning.message) for warning in caught):
+        write_note(
+            f"key {quoted_key(key)} had a ttl or lease and now no longer expires; use --keep-ttl "
+            "to keep the expiry, or --no-keep-ttl to remove it without this warning"
+        )
     _print_revision(done)
 
 
 async def _compare_and_set(
-    client: AsyncClient, key: bytes, value: bytes, expected: bytes | None
+    client: AsyncClient,
+    key: bytes,
+    value: bytes,
+    expected: bytes | None,
+    ttl: float | None,
+    keep_ttl: bool | None,
 ) -> PutResult:
     try:
-        return await client.compare_and_set(key, value, expected=expected, keep_ttl=False)
+        return await client.compare_and_set(
+            key, value, expected=expected, ttl=ttl, keep_ttl=keep_ttl
+        )
     except Conflict as conflict:
         current = conflict.current
         if current is None:
@@ -315,7 +346,7 @@ async def _compare_and_set(
             state = f"exists, with {_shorten(current.value)} at revision {current.mod_revision}"
         else:
             state = f"has {_shorten(current.value)} at revision {current.mod_revision}"
-        line = f"conflict: {_name(os.fsdecode(key))} {state}; nothing was changed"
+        line = f"conflict: {quoted_key(key)} {state}; nothing was changed"
         raise Stop(Exit.CONFLICT, line) from None
 
 
@@ -324,21 +355,27 @@ async def _compare_and_set(
     examples="""
     kvorum incr visits
     kvorum incr stock --by -3 --min 0
+    kvorum incr requests/ada --ttl 60
     """,
 )
 @_key_argument()
 @click.option("--by", type=INT64, default=1, show_default=True, metavar="N", help="Amount to add.")
 @click.option("--min", "minimum", type=INT64, metavar="N", help="Reject a sum below N.")
 @click.option("--max", "maximum", type=INT64, metavar="N", help="Reject a sum above N.")
-def incr(key: str, by: int, minimum: int | None, maximum: int | None) -> None:
+@click.option(
+    "--ttl", type=Seconds(), metavar="SECONDS", help="If KEY is created, delete it after this time."
+)
+def incr(key: str, by: int, minimum: int | None, maximum: int | None, ttl: float | None) -> None:
     """Add to the integer in KEY and print the sum.
 
     A missing key counts as 0. Exits with 5 if the sum is out of bounds or the value is not a
     decimal 64-bit integer.
     """
     total = call(
-        lambda client: client.increment(os.fsencode(key), by, minimum=minimum, maximum=maximum),
-        _name(key),
+        lambda client: client.increment(
+            os.fsencode(key), by, minimum=minimum, maximum=maximum, ttl=ttl
+        ),
+        quoted_key(key),
     )
     if settings().json:
         write_json({"value": total})
@@ -390,10 +427,11 @@ def _print_revision(done: PutResult) -> None:
 
 def _not_found(key: str, at: int | None) -> Stop:
     when = f" at revision {at}" if at else ""
-    return Stop(Exit.NOT_FOUND, f"key {_name(key)} not found{when}")
+    return Stop(Exit.NOT_FOUND, f"key {quoted_key(key)} not found{when}")
 
 
-def _name(key: str) -> str:
+def quoted_key(key: str | bytes) -> str:
+    """Format `key` for an error message: escaped and quoted, or only its size if it is long."""
     name = os.fsencode(key)
     shown = escape(name)
     return f"'{shown}'" if len(shown) <= NAME_LENGTH_MAX else f"(a key of {len(name)} bytes)"

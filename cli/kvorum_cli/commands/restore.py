@@ -24,13 +24,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kvorum_cli.commands.progress import Show
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, Wanted, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
-
-Show = Callable[[str, int, int | None], None]
-"""A progress callback: label, bytes done and total bytes."""
 
 USAGE_CODE = 2
 REFUSED_CODE = 1

@@ -76,7 +76,7 @@ def txn(file: str) -> None:
       put greeting "good bye"     # in quotes: \\" \\\\ \\n \\t \\r \\xNN
       put session/ada on ttl 60   # or: lease ID
       incr visits by 2 min 0 max 100
-      delete prefix session/      # or: delete KEY, delete from A to B
+      delete prefix session/      # or: delete KEY, delete from A to B, delete all keys
     else
       get greeting
       scan prefix session/ limit 10 reverse keys-only count
@@ -90,8 +90,15 @@ def txn(file: str) -> None:
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
     name = "standard input" if file == STANDARD_INPUT else file
+    warned: set[str] = set()
+
+    def warn_once(line: int, warning: str) -> None:
+        if warning not in warned:
+            warned.add(warning)
+            write_note(f"{name}, line {line}: {warning}")
+
     try:
-        program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name))
+        program = parse(text_of(read_file(file, TEXT_BYTES_MAX), name), warn_once)
     except TxnSyntaxError as error:
         raise Stop(Exit.USAGE, f"syntax error in {name}, line {error.line}: {error}") from None
     result = call(lambda client: _apply(client, program))
@@ -189,6 +196,8 @@ def describe(operation: Operation) -> str:
             return f"delete {_shown(key)}"
         case Increment(key=key):
             return f"incr {_shown(key)}"
+        case DeleteRange(start=None, prefix=None, everything=True):
+            return "delete all keys"
         case DeleteRange() | Scan():
             command = "scan" if isinstance(operation, Scan) else "delete"
             if operation.prefix is not None:

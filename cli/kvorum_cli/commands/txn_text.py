@@ -53,6 +53,9 @@ LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
 """Words read per line. No statement is this long, so the first extra word is still reported."""
 
+Warn = Callable[[int, str], object]
+"""Receives the line number and the text of a warning."""
+
 
 class TxnSyntaxError(ValueError):
     """A syntax error in the input of ``kvorum txn``. `line` is the line number, starting at 1."""
@@ -86,6 +89,7 @@ class Statement:
 
     line: int
     words: list[Word]
+    warn: Warn
 
     def error(self, message: str) -> TxnSyntaxError:
         """Return a syntax error for this line."""
@@ -137,9 +141,9 @@ class _Draft:
         return Txn(when=tuple(self.when), then=tuple(self.then), otherwise=tuple(self.otherwise))
 
 
-def parse(text: str) -> Txn:
+def parse(text: str, warn: Warn = lambda _line, _text: None) -> Txn:
     """Parse `text`, the input of ``kvorum txn``, into conditions and operations. Raise
-    TxnSyntaxError if it is invalid.
+    TxnSyntaxError if it is invalid. Call `warn` for valid input that is probably a mistake.
 
     >>> txn = parse('''
     ... when
@@ -154,7 +158,7 @@ def parse(text: str) -> Txn:
     """
     open_txns = [_Draft(line=1)]
     last = 1
-    for statement in _statements(text):
+    for statement in _statements(text, warn):
         last = statement.line
         draft = open_txns[-1]
         keyword = statement.words[0].keyword
@@ -186,15 +190,18 @@ def parse(text: str) -> Txn:
 # --- Lines and words ---
 
 
-def _statements(text: str) -> Iterator[Statement]:
+def _statements(text: str, warn: Warn) -> Iterator[Statement]:
     if text.count("\n") > LINES_MAX:
         raise TxnSyntaxError(
             LINES_MAX + 1, f"the txn is too long; it may have at most {LINES_MAX} lines"
         )
     for number, line in enumerate(text.split("\n"), 1):
         words = list(islice(_words(number, line), WORDS_MAX))
+        bare = [word.keyword for word in words]
+        if any(one.startswith("'") for one in bare) and any(one.endswith("'") for one in bare):
+            warn(number, "single quotes become part of the key or value; quote with double quotes")
         if words:
-            yield Statement(number, words)
+            yield Statement(number, words, warn)
 
 
 def _words(number: int, line: str) -> Iterator[Word]:
@@ -352,11 +359,22 @@ def _range(statement: Statement) -> tuple[bytes | None, bytes | None, bytes | No
 
 
 def _delete(statement: Statement) -> Operation:
+    # Two words, because "delete all" deletes the key named "all".
+    if [word.keyword for word in statement.words] == ["all", "keys"]:
+        statement.words.clear()
+        return DeleteRange(everything=True)
     bounds = _range(statement)
     if bounds is None:
         return Delete(statement.take("the key").data)
     start, end, prefix = bounds
-    return DeleteRange(start=start, end=end, prefix=prefix)
+    # No key sorts before 0x01, because keys that start with a zero byte are reserved.
+    everything = prefix == b"" or (start in (b"", b"\x01") and end is None)
+    if everything:
+        statement.warn(
+            statement.line,
+            "this range covers every key; write 'delete all keys' if that is intended",
+        )
+    return DeleteRange(start=start, end=end, prefix=prefix, everything=everything)
 
 
 def _scan(statement: Statement) -> Operation:

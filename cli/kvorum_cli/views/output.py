@@ -104,6 +104,11 @@ def json_item(item: Item, *, keys_only: bool = False) -> dict[str, object]:
     }
 
 
+def key_count(count: int) -> str:
+    """Format a number of keys, such as "1 key" or "2 keys"."""
+    return "1 key" if count == 1 else f"{count} keys"
+
+
 def write_json(value: object) -> None:
     """Write `value` to standard output as one line of JSON."""
     sys.stdout.write(json.dumps(value, ensure_ascii=False) + "\n")

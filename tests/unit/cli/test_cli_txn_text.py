@@ -17,6 +17,32 @@ from kvorum import (
 from kvorum_cli.commands.txn_text import TxnSyntaxError, parse
 
 
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ('delete prefix ""', "covers every key"),
+        ('delete from ""', "covers every key"),
+        ('delete from "\\x01"', "covers every key"),
+        ("put greeting 'hello'", "single quotes"),
+        ("put 'two words'", "single quotes"),
+        ('delete from "" to b', None),
+        ("delete all keys", None),
+        ("put greeting \"'hello'\"", None),
+        ("put name O'Neil", None),
+    ],
+)
+@pytest.mark.filterwarnings("error")
+def test_probable_mistake_gives_a_warning(line: str, warning: str | None) -> None:
+    seen: list[tuple[int, bool]] = []
+    parse(f"then\n{line}", lambda number, text: seen.append((number, str(warning) in text)))
+    assert seen == ([(2, True)] if warning else [])
+
+
+def test_delete_all_keys_differs_from_deleting_the_key_all() -> None:
+    assert operation("delete all keys") == DeleteRange(everything=True)
+    assert operation("delete all") == Delete(b"all")
+
+
 def operation(line: str) -> Operation:
     """Parse `line` as the only operation under 'then'."""
     (only,) = parse(f"then\n  {line}").then

@@ -1,0 +1,173 @@
+"""The commands that find keys: ls, du and history."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+import click
+
+from kvorum import AsyncClient, Event, Item
+from kvorum_cli.commands.kv import quoted_key
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.settings import Command, Number, call, settings
+from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
+from kvorum_cli.views.table import human_size
+
+
+def _check_delimiter(_context: click.Context, _parameter: click.Parameter, value: str) -> bytes:
+    if not value:
+        raise click.UsageError("--delimiter is empty; give a separator such as /")
+    return os.fsencode(value)
+
+
+_delimiter_option = click.option(
+    "--delimiter",
+    default="/",
+    callback=_check_delimiter,
+    metavar="TEXT",
+    help="Separator between the levels of a key. [/]",
+)
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum ls
+    kvorum ls config/
+    kvorum ls user: --delimiter : --limit 100 --after user:ada:
+    """,
+)
+@click.argument("prefix", default="")
+@_delimiter_option
+@click.option("--limit", type=Number(1), metavar="N", help="List at most N entries.")
+@click.option("--after", metavar="KEY", help="Resume after this entry.")
+def ls(prefix: str, delimiter: bytes, limit: int | None, after: str | None) -> None:
+    """List one level of keys, like a directory.
+
+    Lists the keys that start with PREFIX. Keys with a further delimiter are combined into one line,
+    which ends with the delimiter. Keys are escaped as in 'kvorum scan'.
+    """
+    if after and not after.startswith(prefix):
+        raise click.UsageError("--after must start with PREFIX; give a line of the last listing")
+    stem, last = os.fsencode(prefix), os.fsencode(after or "")
+
+    async def print_entries(client: AsyncClient) -> None:
+        as_json = settings().json
+        entries = client.list_level(stem, delimiter, after=last, limit=limit or 0, keys_only=True)
+        async for entry in entries:
+            if as_json:
+                write_json({**json_field("key", entry.key), "is_prefix": entry.is_prefix})
+            else:
+                write_line(escape(entry.key))
+
+    call(print_entries)
+
+
+@dataclass(slots=True)
+class Usage:
+    """The number of keys with a prefix, and the total size of these keys and their values."""
+
+    prefix: bytes
+    keys: int = 0
+    size_bytes: int = 0
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum du --human
+    kvorum du config/ --depth 2 | sort -k2 -n
+    """,
+)
+@click.argument("prefix", default="")
+@_delimiter_option
+@click.option(
+    "--depth", type=Number(0), default=1, metavar="N", help="Show N levels below PREFIX. [1]"
+)
+@click.option("--human", is_flag=True, help="Show sizes with units, such as 1.2 MB.")
+def du(prefix: str, delimiter: bytes, depth: int, human: bool) -> None:
+    """Show the number of keys and bytes by prefix.
+
+    Prints one tab-separated line per prefix below PREFIX: keys, bytes and prefix. The last line is
+    the total. The bytes are those of the current keys and values, all of which are read.
+    """
+    stem = os.fsencode(prefix)
+
+    async def print_usage(client: AsyncClient) -> None:
+        as_json = settings().json
+        async for usage in usage_by_prefix(client.scan(prefix=stem), stem, delimiter, depth):
+            if as_json:
+                name = json_field("prefix", usage.prefix)
+                write_json({**name, "keys": usage.keys, "bytes": usage.size_bytes})
+            else:
+                size = human_size(usage.size_bytes) if human else usage.size_bytes
+                label = "total" if usage.prefix == stem else escape(usage.prefix)
+                write_line(f"{usage.keys}\t{size}\t{label}")
+
+    call(print_usage)
+
+
+async def usage_by_prefix(
+    items: AsyncIterator[Item], prefix: bytes, delimiter: bytes, depth: int
+) -> AsyncIterator[Usage]:
+    """Sum `items`, which are sorted by key, for `prefix` and up to `depth` levels below it.
+
+    Yield each prefix after the longer prefixes that it contains, so `prefix` itself comes last.
+    """
+    path = [Usage(prefix)]
+    async for item in items:
+        while not item.key.startswith(path[-1].prefix):
+            yield path.pop()
+        while len(path) <= depth and (end := item.key.find(delimiter, len(path[-1].prefix))) >= 0:
+            path.append(Usage(item.key[: end + len(delimiter)]))
+        for usage in path:
+            usage.keys += 1
+            usage.size_bytes += len(item.key) + len(item.value)
+    while path:
+        yield path.pop()
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum history config/color
+    kvorum history config/color --limit 5 --output json
+    """,
+)
+@click.argument("key")
+@click.option(
+    "--limit", type=Number(0, 1 << 32), default=100, metavar="N", help="Show N; 0 for all. [100]"
+)
+def history(key: str, limit: int) -> None:
+    """List the retained versions of KEY, newest first.
+
+    Prints one tab-separated line per change: revision, put or delete, and value, escaped as in
+    'kvorum scan'. KEY may have been deleted. Compaction discards old versions.
+    """
+    name = os.fsencode(key)
+    events = call(lambda client: client.history(name, limit=limit and limit + 1), quoted_key(name))
+    if not events:
+        raise Stop(Exit.NOT_FOUND, f"key {quoted_key(name)} not found in the retained history")
+    shown = events[: limit or None]
+    has_more = len(events) > len(shown)
+    if settings().json:
+        versions = list(map(_json_version, shown))
+        write_json({**json_field("key", name), "versions": versions, "more": has_more})
+        return
+    for event in shown:
+        value = f"\t{escape(event.value)}" if event.kind == "put" else ""
+        write_line(f"{event.revision}\t{event.kind}{value}")
+    if has_more:
+        sys.stdout.flush()
+        write_note("older versions exist; --limit 0 lists all")
+
+
+def _json_version(event: Event) -> dict[str, object]:
+    fields: dict[str, object] = {"revision": event.revision, "kind": event.kind}
+    if event.kind == "put":
+        fields |= json_field("value", event.value)
+        fields |= {"version": event.version, "lease": event.lease}
+    return fields

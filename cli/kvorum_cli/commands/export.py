@@ -1,0 +1,136 @@
+"""``kvorum export``: write keys, values and remaining TTLs as JSON Lines."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import sys
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+from typing import BinaryIO
+
+import click
+
+from kvorum import AsyncClient, Item
+from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, export_line
+from kvorum_cli.commands.new_file import new_file
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.settings import Command, UserPath, call, settings
+from kvorum_cli.views.output import key_count, write_json, write_line
+
+BATCH_ITEMS_MAX = 256
+BATCH_BYTES_MAX = 4 << 20
+LOOKUP_ATTEMPTS = 5
+
+
+@click.command(
+    cls=Command,
+    examples="""
+    kvorum export keys.jsonl
+    kvorum export --prefix config/ | gzip > config.jsonl.gz
+    """,
+)
+@click.argument("file", type=UserPath(dir_okay=False, allow_dash=True), default="-")
+@click.option("--prefix", default="", metavar="PREFIX", help="Export only keys with this prefix.")
+@click.option("--force", is_flag=True, help="Overwrite an existing file.")
+def export(file: str, prefix: str, force: bool) -> None:
+    """Write keys, values and TTLs to FILE as JSON Lines.
+
+    Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
+    The export is a consistent snapshot of each partition. Read it with 'kvorum import'.
+    """
+    stem = os.fsencode(prefix)
+    if str(file) == "-":
+        _export_to_standard_output(stem)
+        return
+    path = Path(file)
+    with new_file(path, force=force) as opened:
+        count = call(lambda client: _write(client, stem, opened))
+    if settings().json:
+        write_json({"file": str(path), "keys": count})
+    else:
+        write_line(f"exported {key_count(count)} to {path}")
+
+
+def _export_to_standard_output(prefix: bytes) -> None:
+    output = sys.stdout.buffer
+    try:
+        call(lambda client: _write(client, prefix, output))
+    except BaseException:
+        if not output.isatty():
+            with suppress(OSError):
+                output.write(INCOMPLETE_LINE.encode())
+        raise
+
+
+async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO) -> int:
+    """Write all keys with `prefix` to `output`, and return their number."""
+    expiries = Expiries(client)
+    count = size_bytes = 0
+    with progress_bar("exporting", hidden=output.isatty()) as show:
+        async for items in _batches(client.scan(prefix=prefix)):
+            entries = await expiries.entries(items)
+            lines = "".join(map(export_line, entries)).encode()
+            written = 0
+            while written < len(lines):  # with PYTHONUNBUFFERED, a write can be partial
+                written += output.write(lines[written:])
+            count, size_bytes = count + len(entries), size_bytes + len(lines)
+            show(key_count(count), size_bytes, None)
+    return count
+
+
+async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:
+    batch: list[Item] = []
+    size_bytes = 0
+    async for item in items:
+        batch.append(item)
+        size_bytes += len(item.value)
+        if len(batch) == BATCH_ITEMS_MAX or size_bytes >= BATCH_BYTES_MAX:
+            yield batch
+            batch, size_bytes = [], 0
+    yield batch
+
+
+class Expiries:
+    """Looks up when the keys of an export expire, and remembers the result for shared leases."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._shared: dict[int, int] = {}
+        """The remaining seconds of each lease that several keys can share."""
+
+    async def entries(self, items: list[Item]) -> list[Entry]:
+        """Return `items` with their TTLs. Omit keys that have expired since they were read."""
+        leased = [item for item in items if item.lease]
+        found = await asyncio.gather(*map(self._leased_entry, leased))
+        by_key = {entry.key: entry for entry in found if entry is not None}
+        return [
+            by_key[item.key] if item.lease else Entry(item.key, item.value)
+            for item in items
+            if not item.lease or item.key in by_key
+        ]
+
+    async def _leased_entry(self, item: Item) -> Entry | None:
+        """Return the entry for `item`, which has a lease, or None if the key has expired."""
+        lease = item.lease
+        for _ in range(LOOKUP_ATTEMPTS):
+            if lease in self._shared:
+                # The id is a string, because jq and JavaScript round large integers.
+                return Entry(item.key, item.value, self._shared[lease], str(lease))
+            info = await self._client.lease_info(lease, of_key=item.key)
+            if info is not None and not info.ending:
+                ttl = max(1, math.ceil(info.remaining))
+                if info.private:
+                    return Entry(item.key, item.value, ttl)
+                ttl = self._shared.setdefault(lease, ttl)
+                return Entry(item.key, item.value, ttl, str(lease))
+            # Each put with a TTL replaces the key's lease, so the key may still exist.
+            current = await self._client.get(item.key)
+            if current is None or current.lease == lease:
+                return None
+            if not (lease := current.lease):
+                return Entry(item.key, item.value)
+        # The key is rewritten faster than its lease can be read, so it needs only a short TTL.
+        return Entry(item.key, item.value, 1)

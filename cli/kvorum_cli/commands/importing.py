@@ -1,0 +1,287 @@
+"""``kvorum import``: write the keys of a file to the cluster.
+
+The import has three steps, so that invalid input changes nothing. It parses the whole input into a
+temporary file, lets the cluster check the most extreme entries against its limits, and then writes
+the entries in batches.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import marshal
+import os
+import sys
+import tempfile
+from collections.abc import Awaitable, Iterable, Iterator
+from contextlib import contextmanager
+from io import UnsupportedOperation
+from typing import IO, BinaryIO
+
+import click
+
+from kvorum import AsyncClient, InvalidRequest, LeaseNotFound, PermissionDenied, Put
+from kvorum_cli.commands.json_stream import InputError
+from kvorum_cli.commands.key_files import Entry, EntryReader
+from kvorum_cli.commands.kv import STANDARD_INPUT, quoted_key
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.settings import Command, call, settings
+from kvorum_cli.views.output import key_count, write_json, write_line, write_note
+from kvorum_proto.user_files import expand_home
+
+BATCH_ENTRIES_MAX = 256
+BATCH_BYTES_MAX = 4 << 20
+
+
+@click.command(
+    "import",
+    cls=Command,
+    examples="""
+    kvorum import keys.jsonl --dry-run
+    kvorum import keys.jsonl --strip-prefix staging/ --add-prefix production/
+    etcdctl get '' --prefix -w json | kvorum import -
+    """,
+)
+@click.argument("file")
+@click.option(
+    "--strip-prefix",
+    default="",
+    metavar="PREFIX",
+    help="Remove this prefix, which every key must have.",
+)
+@click.option("--add-prefix", default="", metavar="PREFIX", help="Then prepend this to every key.")
+@click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
+def import_(file: str, strip_prefix: str, add_prefix: str, dry_run: bool) -> None:
+    """Write the keys in FILE to the cluster.
+
+    FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
+    'etcdctl get -w json' or 'consul kv export'. Existing keys are overwritten. The whole input is
+    checked before the first write. The writes are not atomic; after an error, run the command
+    again.
+    """
+    name = "standard input" if file == STANDARD_INPUT else file
+    with tempfile.TemporaryFile() as temporary:
+        spool = Spool(temporary)
+        try:
+            with _opened(file) as opened:
+                _read(opened, name, spool, os.fsencode(strip_prefix), os.fsencode(add_prefix))
+            if dry_run:
+                _report_dry_run(spool.count, call(lambda client: _count_existing(client, spool)))
+            else:
+                _import(spool)
+        except InputError as error:
+            raise Stop(
+                Exit.USAGE, f"nothing was imported: {name}, line {error.line}: {error}"
+            ) from None
+
+
+# --- Reading and checking ---
+
+
+class Spool:
+    """The parsed entries of an import, stored in the temporary file `file`."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self.count = 0
+        self.size_bytes = 0
+        self.extremes: dict[str, tuple[float, int, Entry]] = {}
+        """For each measure, such as the value's size: its maximum, the line and the entry."""
+
+    def add(self, line: int, entry: Entry) -> None:
+        """Append `entry`, which was read from the line with the number `line`."""
+        data = marshal.dumps(tuple(entry))
+        self._file.write(len(data).to_bytes(4) + data)
+        self.count += 1
+        self.size_bytes += _size(entry)
+        measures: dict[str, float] = {"key": len(entry.key), "value": len(entry.value)}
+        if entry.ttl is not None:
+            measures |= {"long ttl": entry.ttl, "short ttl": -entry.ttl}
+        for name, measure in measures.items():
+            if name not in self.extremes or measure > self.extremes[name][0]:
+                self.extremes[name] = measure, line, entry
+
+    def batches(self) -> Iterator[list[Entry]]:
+        """Yield the entries in their original order, in batches in which no key occurs twice."""
+        self._file.seek(0)
+        batch: dict[bytes, Entry] = {}
+        size_bytes = 0
+        while length := int.from_bytes(self._file.read(4)):
+            entry = Entry(*marshal.loads(self._file.read(length)))
+            is_full = len(batch) == BATCH_ENTRIES_MAX or size_bytes >= BATCH_BYTES_MAX
+            if is_full or entry.key in batch:
+                yield list(batch.values())
+                batch, size_bytes = {}, 0
+            batch[entry.key] = entry
+            size_bytes += _size(entry)
+        yield list(batch.values())
+
+
+def _size(entry: Entry) -> int:
+    return len(entry.key) + len(entry.value)
+
+
+@contextmanager
+def _opened(file: str) -> Iterator[BinaryIO]:
+    if file == STANDARD_INPUT:
+        if sys.stdin.isatty():
+            write_note("reading from the terminal; end with Ctrl-D")
+        try:
+            yield sys.stdin.buffer
+        except UnsupportedOperation:
+            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable") from None
+        return
+    try:
+        opened = expand_home(file, write_note).open("rb")
+    except OSError as error:
+        raise Stop(Exit.USAGE, f"cannot read {file}: {error.strerror}") from None
+    with opened:
+        yield opened
+
+
+def _read(file: BinaryIO, name: str, spool: Spool, old: bytes, new: bytes) -> None:
+    """Add the entries of `file` to `spool`, replacing the key prefix `old` with `new`.
+
+    `name` identifies the file in warnings. Raise `InputError` at the first invalid entry.
+    """
+    reader = EntryReader(file)
+    # In a pipeline, the preceding command may be drawing its own progress bar.
+    with progress_bar("checking", hidden=not file.seekable()) as show:
+        for line, entry in reader:
+            spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
+            if spool.count % BATCH_ENTRIES_MAX == 0:
+                show(key_count(spool.count), spool.size_bytes, None)
+    for warning, line in reader.warnings.items():
+        write_note(f"{name}, line {line}: {warning}")
+
+
+def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
+    """Return `key` with the prefix `new` instead of `old`. Raise `InputError` for the line with the
+    number `line` if `key` lacks the prefix or the result is not a valid key.
+    """
+    if not key.startswith(old):
+        raise InputError(
+            line,
+            f"key {quoted_key(key)} does not start with {quoted_key(old)}; correct --strip-prefix, "
+            "or export only that prefix",
+        )
+    result = new + key[len(old) :]
+    if not result or result[0] == 0:
+        problem = "start with a zero byte, which is reserved" if result else "be empty"
+        raise InputError(
+            line, f"the imported key would {problem}; remove the entry, or use --add-prefix"
+        )
+    return result
+
+
+async def _check_limits(client: AsyncClient, spool: Spool) -> None:
+    """Raise `InputError` if the cluster would reject the largest key or value or an extreme TTL."""
+    for line, entry in sorted({extreme[1:] for extreme in spool.extremes.values()}, key=_line_of):
+        try:
+            # A node checks both branches of a txn, but without conditions this one never runs.
+            await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
+        except InvalidRequest as error:
+            raise InputError(line, f"key {quoted_key(entry.key)}: {error}") from None
+
+
+def _line_of(numbered: tuple[int, Entry]) -> int:
+    return numbered[0]
+
+
+async def _count_existing(client: AsyncClient, spool: Spool) -> int:
+    """Check the limits, and return the number of entries in `spool` whose key already exists."""
+    await _check_limits(client, spool)
+    existing = done_bytes = 0
+    with progress_bar("comparing") as show:
+        for batch in spool.batches():
+            items = await client.get_many(entry.key for entry in batch)
+            existing += sum(item is not None for item in items.values())
+            done_bytes += sum(map(_size, batch))
+            show("", done_bytes, spool.size_bytes)
+    return existing
+
+
+def _report_dry_run(count: int, existing: int) -> None:
+    if settings().json:
+        write_json({"keys": count, "existing": existing, "dry_run": True})
+    else:
+        write_line(f"would import {key_count(count)} and overwrite {existing} of them")
+
+
+# --- Writing ---
+
+
+class Writer:
+    """Writes the entries of `spool` to the cluster, and counts them."""
+
+    def __init__(self, spool: Spool) -> None:
+        self._spool = spool
+        self._leases: dict[str, int] = {}
+        """The new lease for each lease label in the input."""
+        self.has_started = False
+        self.written = 0
+        self.expired = 0
+        """The number of keys that were not written because their new lease had already expired."""
+
+    async def run(self, client: AsyncClient) -> None:
+        """Check the limits, and then write all entries."""
+        await _check_limits(client, self._spool)
+        self.has_started = True
+        done_bytes = 0
+        with progress_bar("importing") as show:
+            for batch in self._spool.batches():
+                await self._write(client, batch)
+                done_bytes += sum(map(_size, batch))
+                show(key_count(self.written), done_bytes, self._spool.size_bytes)
+
+    async def _write(self, client: AsyncClient, batch: list[Entry]) -> None:
+        ttls = {one.lease: one.ttl for one in batch if one.ttl and one.lease}
+        await _finish_all(
+            self._grant(client, label, ttl)
+            for label, ttl in ttls.items()
+            if label not in self._leases
+        )
+        await _finish_all(self._put(client, entry) for entry in batch)
+
+    async def _grant(self, client: AsyncClient, label: str, ttl: float) -> None:
+        self._leases[label] = await client.grant_lease(ttl)
+
+    async def _put(self, client: AsyncClient, entry: Entry) -> None:
+        lease = self._leases.get(entry.lease)
+        try:
+            await client.put(entry.key, entry.value, lease=lease, ttl=None if lease else entry.ttl)
+        except LeaseNotFound:
+            self.expired += 1
+        except (InvalidRequest, PermissionDenied) as error:
+            raise type(error)(f"key {quoted_key(entry.key)}: {error}") from None
+        else:
+            self.written += 1
+
+
+async def _finish_all(calls: Iterable[Awaitable[None]]) -> None:
+    """Run `calls` concurrently. Raise the first error only after all of them have finished."""
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        if outcome is not None:
+            raise outcome
+
+
+def _import(spool: Spool) -> None:
+    writer = Writer(spool)
+    try:
+        call(writer.run)
+    except (Stop, KeyboardInterrupt) as error:
+        if not writer.has_started:
+            raise
+        stop = error if isinstance(error, Stop) else Stop(Exit.INTERRUPTED, "interrupted")
+        # The exit code UNAVAILABLE guarantees that nothing was applied.
+        is_partial = writer.written and stop.code == Exit.UNAVAILABLE
+        raise Stop(
+            Exit.UNKNOWN_OUTCOME if is_partial else stop.code,
+            f"at least {writer.written} of {key_count(spool.count)} were written, and it is safe "
+            f"to import the file again: {stop}",
+        ) from None
+    if settings().json:
+        write_json({"keys": writer.written, "expired": writer.expired, "dry_run": False})
+    else:
+        expired = f"; {writer.expired} expired during the import" if writer.expired else ""
+        write_line(f"imported {key_count(writer.written)}{expired}")

@@ -1,0 +1,48 @@
+"""Write a file that appears under its name only when it is complete."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.user_files import private_opener
+
+
+@contextmanager
+def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
+    """Open a private temporary file. If the block succeeds, sync it and rename it to `file`.
+
+    Raise Stop if `file` cannot be written, or if it exists and `force` is false.
+    """
+    if file.exists() and not file.is_file():
+        raise Stop(Exit.REFUSED, f"{file} is not a regular file; choose another path")
+    if file.exists() and not force:
+        raise Stop(
+            Exit.REFUSED, f"{file} exists; use --force to replace it, or choose another path"
+        )
+    part = file.with_name(f".{file.name}.{os.getpid()}.part")
+    try:
+        with open(part, "xb", opener=private_opener) as opened:
+            yield opened
+            opened.flush()
+            os.fsync(opened.fileno())
+        part.replace(file)
+        _sync_directory(file.parent)
+    except OSError as error:
+        raise Stop(Exit.INPUT_OUTPUT, f"cannot write {file}: {error.strerror or error}") from None
+    finally:
+        part.unlink(missing_ok=True)
+
+
+def _sync_directory(path: Path) -> None:
+    if os.name == "nt":  # Windows cannot open a directory
+        return
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

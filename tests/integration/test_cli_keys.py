@@ -1,0 +1,178 @@
+"""export, import, ls, du, history and the TTL options, on a real node with several partitions."""
+
+import io
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum import AsyncClient, Client
+from kvorum_cli.commands.browse import usage_by_prefix
+from kvorum_cli.commands.export import Expiries
+from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry
+from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.main import cli, run
+from tests.kit.cluster import PATIENCE_SECONDS, Cluster, reusable_cluster
+from tests.kit.shell import Shell
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    directory = tmp_path_factory.mktemp("keys")
+    with reusable_cluster(directory, 1, options=["--partitions", "3"]) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def store(cluster: Cluster) -> Iterator[Client]:
+    with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as client:
+        yield client
+
+
+def warning_of(kvorum: Shell, *arguments: str) -> str:
+    """Run a command that succeeds, and return its standard error."""
+    assert run(["--endpoints", kvorum.endpoints, *arguments]) == 0
+    return kvorum.capture.readouterr().err.decode()
+
+
+def test_export_and_import_keep_bytes_ttls_and_shared_leases(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    plain = {b"old/%d" % n: b"%d" % n for n in range(600)} | {b"old/\xff\n": bytes(range(256))}
+    store.put_many(plain)
+    lease = store.grant_lease(900)
+    for n in range(12):
+        store.put(f"old/own/{n}", "", ttl=1000 * (n + 1))
+        store.put(f"old/shared/{n}", "", lease=lease)
+    file = str(tmp_path / "keys.jsonl")
+    assert kvorum("export", file, "--prefix", "old/") == f"exported 625 keys to {file}\n"
+    assert "--force" in kvorum("export", file, code=5)
+    store.put("new/0", "replaced")
+    command = ("import", file, "--strip-prefix", "old/", "--add-prefix", "new/")
+    assert kvorum.json(*command, "--dry-run") == {"keys": 625, "existing": 1, "dry_run": True}
+    assert store.count(prefix="new/") == 1
+    assert kvorum(*command) == "imported 625 keys\n"
+    copies = {b"old/" + item.key[4:]: item for item in store.scan(prefix="new/")}
+    assert {key: item.value for key, item in copies.items() if not item.lease} == plain
+    for n in range(12):
+        copy = copies[b"old/own/%d" % n]
+        assert 0 <= 1000 * (n + 1) - store.lease_info(copy.lease, of_key=copy.key).ttl < 100
+    (shared,) = {item.lease for item in store.scan(prefix="new/shared/")}
+    assert 800 < store.lease_info(shared).ttl <= 900
+    assert store.revoke_lease(shared) == 12
+
+
+async def test_export_omits_expired_key_but_keeps_refreshed_key(kv: AsyncClient) -> None:
+    lease = await kv.grant_lease(100)
+    await kv.put("expired", "1", lease=lease)
+    await kv.put("refreshed", "1", ttl=100)
+    items = [item async for item in kv.scan()]
+    await kv.revoke_lease(lease)
+    await kv.put("refreshed", "2", ttl=1000)
+    (entry,) = await Expiries(kv).entries(items)
+    assert entry == Entry(b"refreshed", b"1", pytest.approx(1000, abs=100))
+
+
+@pytest.mark.parametrize(
+    "bad", [{"key": 5}, {"key": "k" * 9000}, {"value": "v" * 1_700_000}, {"ttl": 0.01}], ids=list
+)
+def test_bad_last_line_on_standard_input_writes_nothing(
+    kvorum: Shell, store: Client, bad: dict[str, object], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines = [{"key": str(n), "value": ""} for n in range(600)] + [{"key": "z", "value": "", **bad}]
+    data = "\n".join(map(json.dumps, lines)).encode()
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+    assert "standard input, line 601: " in kvorum("import", "-", code=2)
+    assert store.count() == 0
+
+
+def test_import_reads_scan_output(kvorum: Shell, store: Client, tmp_path: Path) -> None:
+    store.put(b"\xfe", b"\xff")
+    (tmp_path / "scan").write_text(kvorum("scan", "-o", "json"), encoding="utf-16")
+    kvorum("import", str(tmp_path / "scan"), "--namespace", "copy")
+    assert store.get(b"copy/\xfe").value == b"\xff"
+
+
+def test_failed_export_leaves_no_file_and_marks_a_pipe(kvorum: Shell, tmp_path: Path) -> None:
+    reserved = ("--prefix", "\0")
+    kvorum("export", str(tmp_path / "keys"), *reserved, code=5)
+    assert not list(tmp_path.iterdir())
+    assert run(["--endpoints", kvorum.endpoints, "export", *reserved]) == 5
+    assert kvorum.capture.readouterr().out.decode() == INCOMPLETE_LINE
+
+
+def test_python_module_exports_silently_into_closed_pipe(cluster: Cluster, store: Client) -> None:
+    store.put("large", "x" * 1_000_000)
+    command = [sys.executable, "-u", "-m", "kvorum", "export", "--endpoints", cluster.endpoints]
+    command += ["--timeout", str(PATIENCE_SECONDS)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        assert process.stdout.read(15) == b'{"key": "large"'
+        process.stdout.close()
+        assert (process.stderr.read(), process.wait()) == (b"", 141)
+
+
+def test_progress_bar_is_drawn_only_if_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Terminal(io.StringIO):
+        def isatty(self) -> bool:
+            return True
+
+    monkeypatch.setenv("TERM", "xterm")
+    for hidden in (False, True):
+        monkeypatch.setattr(sys, "stderr", terminal := Terminal())
+        with cli.make_context("kvorum", []), progress_bar("importing", hidden=hidden) as show:
+            show("7 keys", 1, 2)
+        assert ("7 keys" in terminal.getvalue()) != hidden
+
+
+def test_ls_and_du_group_and_escape_keys(kvorum: Shell, store: Client) -> None:
+    store.put_many({"a/b/1": "12345", "a/b/2": "", "a/c": "1", "top": "", "z\x1b\n/x": ""})
+    assert kvorum("ls") == "a/\ntop\nz\\x1b\\n/\n"
+    assert kvorum("ls", "a/") == "a/b/\na/c\n"
+    assert kvorum.json("ls", "--after", "a/", "--limit", "1") == {"key": "top", "is_prefix": False}
+    assert kvorum("du") == "3\t19\ta/\n1\t5\tz\\x1b\\n/\n5\t27\ttotal\n"
+    assert kvorum.json("du", "a/", "--depth", "0") == {"prefix": "a/", "keys": 3, "bytes": 19}
+    assert "--delimiter is empty" in kvorum("ls", "--delimiter", "", code=2)
+
+
+async def test_du_lists_inner_prefixes_first(kv: AsyncClient) -> None:
+    await kv.put_many({"a::b::c::d": "", "a::e": "", "f::g": ""})
+    found = [(one.prefix, one.keys) async for one in usage_by_prefix(kv.scan(), b"", b"::", 2)]
+    assert found == [(b"a::b::", 1), (b"a::", 2), (b"f::", 1), (b"", 3)]
+
+
+def test_history_lists_versions_of_deleted_key(kvorum: Shell, store: Client) -> None:
+    put, deleted = store.put("past", "a\n").revision, store.delete("past").revision
+    assert kvorum("history", "past") == f"{deleted}\tdelete\n{put}\tput\ta\\n\n"
+    versions = [{"revision": deleted, "kind": "delete"}]
+    expected = {"key": "past", "versions": versions, "more": True}
+    assert kvorum.json("history", "past", "--limit", "1") == expected
+    assert "not found" in kvorum("history", "never", code=1)
+
+
+def test_cas_and_incr_set_keep_and_remove_ttl(kvorum: Shell, store: Client) -> None:
+    kvorum("incr", "n", "--ttl", "500")
+    lease = store.get("n").lease
+    assert store.lease_info(lease, of_key="n").ttl == 500
+    kvorum("cas", "n", "--expect", "1", "--set", "2", "--keep-ttl")
+    assert store.get("n").lease == lease
+    kvorum("cas", "n", "--expect", "2", "--set", "3", "--ttl", "700")
+    assert store.lease_info(store.get("n").lease, of_key="n").ttl == 700
+    warning = warning_of(kvorum, "cas", "n", "--expect", "3", "--set", "4")
+    assert warning.startswith("kvorum: key 'n' had a ttl")
+    assert store.get("n").lease == 0
+    kvorum("cas", "n", "--expect", "4", "--set", "5")
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_txn_warns_once_about_an_implicit_delete_of_all_keys(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    file = tmp_path / "txn"
+    for statement, warnings in (('delete prefix ""', 1), ("delete all keys", 0)):
+        store.put_many({"a": "", "b": ""})
+        file.write_text(f"then\n{statement}")
+        assert warning_of(kvorum, "txn", "--file", str(file)).count("\n") == warnings
+        assert store.count() == 0

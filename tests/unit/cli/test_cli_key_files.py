@@ -1,0 +1,144 @@
+"""The file formats of `kvorum export` and `kvorum import`, and the errors for invalid input."""
+
+import io
+import json
+import tracemalloc
+from pathlib import Path
+
+import pytest
+
+from kvorum_cli.commands.importing import Spool, renamed
+from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
+from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, EntryReader, export_line
+from kvorum_cli.commands.new_file import new_file
+
+GOOD = '{"key": "a", "value": "1"}\n'
+ENTRIES = [Entry("größe".encode(), b"\xff"), Entry(b"empty", b"")]
+OURS = [
+    {"key": "größe", "value": "/w==", "value_encoding": "base64"},
+    {"value": "", "key": "empty"},
+]
+DOCUMENTS = {
+    "export": OURS,
+    "array": [OURS],
+    "scan": [{"items": [{"version": 1, "lease": 0, **one} for one in OURS], "count": 2}],
+    "etcd": [
+        {
+            "header": {"revision": 3},
+            "kvs": [{"key": "Z3LDtsOfZQ==", "version": 1, "value": "/w=="}, {"key": "ZW1wdHk="}],
+            "count": 2,
+        },
+        {"header": {"revision": 3}},
+    ],
+    "consul": [
+        [{"key": "größe", "flags": 0, "value": "/w=="}, {"key": "empty", "flags": 0, "value": ""}]
+    ],
+}
+
+
+def read(data: bytes) -> list[Entry]:
+    return [entry for _, entry in EntryReader(io.BytesIO(data))]
+
+
+@pytest.mark.parametrize("source", DOCUMENTS)
+def test_format_is_read_however_it_was_saved(source: str) -> None:
+    for indent in (None, 2):
+        values = (json.dumps(one, indent=indent, ensure_ascii=False) for one in DOCUMENTS[source])
+        text = "\n".join(values)
+        for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"):
+            for newline in ("\n", "\r\n", "\r"):
+                assert read(text.replace("\n", newline).encode(encoding)) == ENTRIES
+
+
+def test_export_lines_are_printable_ascii_and_read_back() -> None:
+    entries = [
+        Entry(b"\xff" + bytes(range(256)), "\x1b\x7f\u202e\u2028".encode(), 5, "7"),
+        Entry(b"large", b"\0" * 3 * CHUNK_BYTES, 1.5),
+    ]
+    text = "".join(map(export_line, entries))
+    assert text.isascii()
+    assert text.replace("\n", "").isprintable()
+    assert read(text.encode()) == entries
+
+
+def test_chunk_boundary_may_fall_anywhere() -> None:
+    text = json.dumps({"count": 12345, "items": OURS}, ensure_ascii=False)
+    for shift in range(len(text) + 5):
+        assert read((" " * (CHUNK_BYTES - shift) + text).encode()) == ENTRIES
+
+
+@pytest.mark.parametrize(
+    ("bad", "message"),
+    [
+        ('{"key": "b", "value": "1"\n' + GOOD, "expecting ',' delimiter"),
+        ('{"key": "b", "val', "unterminated string"),
+        ('{"items": [' + GOOD.strip(), "truncated"),
+        ('{"key": "b"}', 'no field "value"'),
+        ('{"key": "b", "value": 5}', "must be a string"),
+        ('{"key": "b", "value": "M\udcfcller"}', "save the file as UTF-8"),
+        ('{"key": "b", "value": "?", "value_encoding": "base64"}', "must be base64"),
+        ('{"key": "b", "value": "", "value_encoding": "hex"}', 'must be "base64"'),
+        ('{"key": "b", "value": "", "tll": 5}', '"tll" is not a known field'),
+        ('{"key": "b", "value": "", "ttl": NaN}', "positive number"),
+        ('{"key": "b", "value": "", "ttl": true}', "positive number"),
+        ('{"kvs": [{"key": "YQ=="}]}', "--keys-only"),
+        ("key,value", "expected a JSON object"),
+        ("[1]", "not a JSON object"),
+        pytest.param("[" * 100_000, "nested too deeply", id="nested"),
+        (INCOMPLETE_LINE, "export the keys again"),
+    ],
+)
+def test_invalid_entry_is_reported_with_its_line(bad: str, message: str) -> None:
+    with pytest.raises(InputError, match=message) as raised:
+        read((GOOD + "\r\n" + bad).encode(errors="surrogateescape"))
+    assert raised.value.line == 3
+
+
+def test_truncated_utf16_and_gzip_are_rejected() -> None:
+    with pytest.raises(InputError, match="not valid UTF-16"):
+        read(GOOD.encode("utf-16")[:-1])
+    with pytest.raises(InputError, match="gunzip"):
+        read(b"\x1f\x8b\x08")
+
+
+def test_lost_information_gives_warnings() -> None:
+    text = '{"kvs": [{"key": "YQ==", "value": "", "lease": 7}], "more": true}\n'
+    reader = EntryReader(io.BytesIO(text.encode() + b'[{"key": "b", "flags": 4, "value": ""}]'))
+    assert [entry.ttl for _, entry in reader] == [None, None]
+    assert list(reader.warnings.values()) == [1, 1, 2]
+
+
+def test_large_document_on_one_line_needs_little_memory() -> None:
+    file = io.BytesIO(json.dumps({"kvs": [{"key": "YQ==", "value": "A" * 8000}] * 1000}).encode())
+    tracemalloc.start()
+    try:
+        assert sum(1 for _ in EntryReader(file)) == 1000
+        assert tracemalloc.get_traced_memory()[1] < 1 << 20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("key", [b"other", b"old/", b"old/\0"])
+def test_key_that_cannot_be_renamed_is_rejected(key: bytes) -> None:
+    with pytest.raises(InputError):
+        renamed(1, key, b"old/", b"")
+
+
+def test_repeated_key_starts_a_new_batch() -> None:
+    spool, first, second = Spool(io.BytesIO()), Entry(b"a", b"1"), Entry(b"a", b"2")
+    spool.add(1, first)
+    spool.add(2, second)
+    assert list(spool.batches()) == [[first], [second]]
+
+
+def test_interrupted_write_keeps_the_old_file(tmp_path: Path) -> None:
+    def interrupt() -> None:
+        with new_file(file, force=True) as opened:
+            opened.write(b"new")
+            raise KeyboardInterrupt
+
+    file = tmp_path / "keys"
+    file.write_text("old")
+    with pytest.raises(KeyboardInterrupt):
+        interrupt()
+    assert [one.read_text() for one in tmp_path.iterdir()] == ["old"]
