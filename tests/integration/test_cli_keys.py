@@ -96,6 +96,11 @@ def test_import_reads_scan_output(kvorum: Shell, store: Client, tmp_path: Path) 
     assert store.get(b"copy/\xfe").value == b"\xff"
 
 
+def test_import_warns_about_an_empty_file(kvorum: Shell, tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    assert "contains no keys" in warning_of(kvorum, "import", str(tmp_path / "empty"))
+
+
 def test_failed_export_leaves_no_file_and_marks_a_pipe(kvorum: Shell, tmp_path: Path) -> None:
     reserved = ("--prefix", "\0")
     kvorum("export", str(tmp_path / "keys"), *reserved, code=5)

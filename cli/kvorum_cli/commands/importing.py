@@ -151,6 +151,8 @@ def _read(file: BinaryIO, name: str, spool: Spool, old: bytes, new: bytes) -> No
             spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
             if spool.count % BATCH_ENTRIES_MAX == 0:
                 show(key_count(spool.count), spool.size_bytes, None)
+    if not spool.count:
+        write_note(f"{name} contains no keys; check the command that produced it")
     for warning, line in reader.warnings.items():
         write_note(f"{name}, line {line}: {warning}")
 

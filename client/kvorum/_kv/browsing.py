@@ -11,7 +11,7 @@ from kvorum._core.results import RANGE
 from kvorum._errors import Compacted, DeadlineExceeded, InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue, allow_staleness
-from kvorum._kv.watch import CHECK_SECONDS, NOTHING_WRITTEN, Watch, put_of
+from kvorum._kv.watch import NOTHING_WRITTEN, Watch, put_of
 from kvorum._operations import TO_THE_END, as_bytes, as_key, as_whole, prefix_end, range_of
 from kvorum._types import Bytes, Duration, Event, Item, LevelEntry, ScanResult
 from kvorum_proto.command_pb2 import Query
@@ -145,6 +145,7 @@ async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: f
             if event.revision > revision:
                 return
             events.append(event)
+        # A node sends a progress notification when a new watch has caught up.
         (reached,) = watch.places.values()
         if reached > revision:
             return
@@ -155,10 +156,6 @@ async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: f
                 f"no node sent more of the key's history for {seconds:g} s; retry with a longer "
                 "timeout"
             )
-        # Without further events, only a progress notification shows that the search has ended.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CHECK_SECONDS):
-                await watch._locate()
 
 
 class _Level:
