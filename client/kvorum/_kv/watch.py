@@ -124,8 +124,8 @@ class Watch:
                 )
 
     async def _begin(self) -> tuple[Reader, Pump[WatchedFrame]]:
-        """Start this watch unless it is already running. Return the buffer that receives its
-        events, and the object that performs its network I/O.
+        """Start this watch if it has not started yet. Return `(reader, pump)`: `reader` buffers the
+        watch's events, and `pump` sends and receives its messages.
         """
         if self._reader is None:
             if self._beginning is None or self._beginning.cancelled():
@@ -152,7 +152,9 @@ class Watch:
         return self._reader, self._pump
 
     async def _revisions(self, timeout: Duration | None) -> dict[int, int]:
-        """Return the current revision of each watched Raft group, read linearizably."""
+        """Return the latest revision of each Raft group that stores keys of this watch, as a dict
+        by group number. The revisions include all acknowledged writes to those keys.
+        """
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
 
@@ -197,7 +199,8 @@ class Watch:
         return event
 
     async def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, waiting at most `timeout` seconds.
+        """Return the next change (put or delete) that this watch reports, or None if there is none
+        within `timeout` seconds.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.
@@ -222,9 +225,10 @@ class Watch:
         return event
 
     async def _take_within(self, timeout: Duration | None, count: int) -> bool:
-        """Wait at most `timeout` seconds for watch events, and return whether any arrived. Make up
-        to `count` events available to the `_read` method. Raise `ClientClosed` if the watch is
-        closed.
+        """Wait at most `timeout` seconds for this watch to have events, and return whether it has
+        any. Raise `ClientClosed` if the watch is closed.
+
+        Up to `count` events become ready, and `_read` returns them one at a time.
         """
         try:
             async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
@@ -237,14 +241,18 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """Return the next watch event that `_take` has made available, or None if there is none.
-        Does not wait. Thread-safe.
+        """Remove and return the next event of this watch that is ready for the application, or None
+        if none is ready. Does not wait. Thread-safe.
+
+        Events become ready through `_take`.
         """
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:
-        """Wait until this watch has events, and return True. `_read` can then return up to `count`
-        of them. Return False if the watch is closed. Raise the watch's error if it has failed.
+        """Wait until this watch has events, and return True. Return False if the watch is closed,
+        and raise its error if it has failed.
+
+        Up to `count` events become ready, and `_read` returns them one at a time.
         """
         reader, pump = await self._begin()
         watches = self._connections.watches
@@ -272,10 +280,11 @@ class Watch:
                 reader.wanted = None
 
     async def _wait_or_check(self, wanted: "asyncio.Future[None]") -> bool:
-        """Wait briefly for `wanted`, a future that completes when this watch has something to
-        deliver. Return whether it is done.
+        """Wait briefly for the next watch event. If none arrives, check whether the nodes that
+        serve this watch lag behind their leaders.
 
-        If the watch is idle, check whether its nodes lag behind their leaders.
+        `wanted` is a future that completes when the watch has something to deliver. Return whether
+        it is done.
         """
         pause = SILENCE_SECONDS * (0.5 + self._caller.environment.randomness.random())
         if not (await asyncio.wait((wanted,), timeout=pause))[0]:
@@ -427,7 +436,8 @@ class BlockingWatch(BlockingContext[Watch]):
         return event
 
     def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, waiting at most `timeout` seconds.
+        """Return the next change (put or delete) that this watch reports, or None if there is none
+        within `timeout` seconds.
 
         Args:
             timeout: The time to wait in seconds; 0 does not wait, and None waits forever.

@@ -89,7 +89,9 @@ class GrpcStream:
         return StreamBroken(str(details or code.name.lower()), code.name)
 
     async def leave(self, status: str = "", reason: str = "") -> None:
-        """End the stream, wait briefly for the peer to end it too, and close the connection."""
+        """Close this gRPC stream gracefully: half-close it, wait briefly for the peer to finish,
+        and then close the connection.
+        """
         with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError, TimeoutError):
             async with asyncio.timeout(LEAVE_SECONDS_MAX):
                 await self._call.done_writing()
@@ -130,8 +132,10 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Connect a gRPC channel to `address`. Return it with the node name in the server's TLS
-    certificate, which is looked up only if `server_name` is ANY_NODE.
+    """Open a gRPC channel to `address`, and return `(channel, names)`.
+
+    `names` has the node name from the server's TLS certificate if `server_name` is ANY_NODE, which
+    accepts any node of the cluster. Otherwise `names` is empty.
     """
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
