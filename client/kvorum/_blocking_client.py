@@ -13,7 +13,6 @@ from typing import Self
 from kvorum._blocking import Blocking, blocking, iterating, plain
 from kvorum._client import AsyncClient
 from kvorum._core.balancing import Balancing
-from kvorum._core.endpoints import DEFAULT_ENDPOINTS
 from kvorum._io.channel import Transport
 from kvorum._io.connector import Security
 from kvorum._io.loop_thread import LoopThread
@@ -52,7 +51,7 @@ class Client(Blocking[AsyncClient]):
 
     def __init__(
         self,
-        endpoints: str | Sequence[str] = DEFAULT_ENDPOINTS,
+        endpoints: str | Sequence[str] | None = None,
         *,
         timeout: Duration = 5.0,
         cluster_id: bytes | str | None = None,

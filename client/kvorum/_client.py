@@ -16,7 +16,7 @@ from kvorum._cluster.methods import ClusterMethods
 from kvorum._cluster.partitions import PartitionMethods
 from kvorum._cluster.users import UserMethods
 from kvorum._core.balancing import Balancing
-from kvorum._core.endpoints import DEFAULT_ENDPOINTS, parse_endpoints
+from kvorum._core.endpoints import endpoints_of
 from kvorum._errors import InvalidRequest
 from kvorum._io.caller import Caller
 from kvorum._io.channel import Transport
@@ -72,7 +72,7 @@ class AsyncClient(
     Args:
         endpoints: One or more nodes, as `"host:port,host:port"` or a list. The client discovers the
             other nodes from them. `"dns:///name:port"` and `"srv:///name"` expand to all nodes that
-            DNS returns.
+            DNS returns. Defaults to `KVORUM_ENDPOINTS`, or else to the cluster of `kvorum up`.
         timeout: The default deadline of a call, in seconds.
         cluster_id: Reject nodes of any other cluster. Bytes or a hexadecimal string.
         sessions: If false, the client opens no session and gives up exactly-once writes. A write
@@ -109,7 +109,7 @@ class AsyncClient(
 
     def __init__(
         self,
-        endpoints: str | Sequence[str] = DEFAULT_ENDPOINTS,
+        endpoints: str | Sequence[str] | None = None,
         *,
         timeout: Duration = 5.0,
         cluster_id: bytes | str | None = None,
@@ -133,7 +133,7 @@ class AsyncClient(
         if isinstance(cluster_id, str):
             cluster_id = bytes.fromhex(cluster_id)
         caller = self._caller_type(namespace)(
-            parse_endpoints(endpoints),
+            endpoints_of(endpoints, self._variables),
             timeout=timeout,
             cluster_id=cluster_id or b"",
             sessions=sessions,

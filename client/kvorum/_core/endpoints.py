@@ -5,13 +5,28 @@ reported here, with the offending part; reachability is checked later. `kvorum_p
 defines the syntax.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from kvorum._errors import InvalidRequest
 from kvorum_proto.net.endpoints import Endpoint, parse_endpoint
 
 DEFAULT_ENDPOINTS = "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
 """The addresses of a local cluster started by `kvorum up`."""
+ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
+
+
+def endpoints_of(
+    given: str | Sequence[str] | None, variables: Mapping[str, str]
+) -> tuple[Endpoint, ...]:
+    """Parse the endpoints `given`. If `given` is None, parse `KVORUM_ENDPOINTS` from the
+    environment `variables`, or `DEFAULT_ENDPOINTS` if that variable is unset or empty.
+    """
+    if given is not None:
+        return parse_endpoints(given)
+    try:
+        return parse_endpoints(variables.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS)
+    except InvalidRequest as error:
+        raise InvalidRequest(f"{ENDPOINTS_VARIABLE} is invalid: {error}") from None
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[Endpoint, ...]:

@@ -19,10 +19,12 @@ from ipaddress import ip_address
 from typing import Literal, TypeAlias
 
 DNS_PORT = 53
+NODE_PORT = 7400
 FORMS = "host:port, dns:///name:port or srv:///name"
 
 _HOST = re.compile(r"\[[0-9A-Fa-f:.]+(%\w+)?\]|\w[\w.-]*")
 _SCHEME = re.compile(r"(dns|srv)://([^/]*)/(.*)", re.DOTALL)
+_URL = re.compile(r"([a-z][a-z0-9+.-]*)://(?:.*@)?([^/?#]*).*", re.DOTALL | re.IGNORECASE)
 _LABEL = re.compile(r"[\w-]{1,63}", re.ASCII)
 NAME_LENGTH_MAX = 253
 
@@ -82,7 +84,7 @@ def parse_endpoint(text: str) -> Endpoint:
     scheme = _SCHEME.fullmatch(text)
     if scheme is None:
         if split_address(text) is None:
-            raise ValueError(f"{text!r} has no port; write {FORMS}")
+            raise ValueError(f"{text!r} {_address_problem(text)}")
         return text
     kind, server, rest = scheme.groups()
     if server and split_address(server) is None:
@@ -100,6 +102,25 @@ def parse_endpoint(text: str) -> Endpoint:
     if is_literal(host):
         return rest
     return DnsName("dns", _checked(host, text), port, server)
+
+
+def _address_problem(text: str) -> str:
+    """Return why `text` is not a ``host:port`` address, and what to write instead."""
+    if (url := _URL.fullmatch(text)) and url[1] not in ("dns", "srv"):
+        forms = (url[2], f"{url[2]}:{NODE_PORT}")
+        address = next(filter(split_address, forms), "host:port")
+        tls = ", and enable TLS by setting KVORUM_TLS_CA" if url[1].lower() == "https" else ""
+        return f"is a URL, not an address; write {address}{tls}"
+    host, _, port = text.rpartition(":")
+    # "::1:7400" is also a complete IPv6 address, but its last part is more likely a port.
+    for address, number in ((host, port), (text, NODE_PORT)):
+        if ":" in address and is_literal(address) and split_address(f"[{address}]:{number}"):
+            return f"has an IPv6 address without brackets; write [{address}]:{number}"
+    if port and _HOST.fullmatch(host):
+        return f"has the invalid port {port!r}; write host:port with a port from 1 to 65535"
+    if port.isdigit() and ":" in text:
+        return f"has no valid host; write {FORMS}"
+    return f"has no port; write {FORMS}"
 
 
 def split_address(address: str) -> tuple[str, int] | None:

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as some
 
+from kvorum import DEFAULT_ENDPOINTS, AsyncClient, Client
 from kvorum._core.endpoints import parse_address, parse_endpoints
 from kvorum._errors import InvalidRequest
 from kvorum_proto.net.endpoints import DnsName, Endpoint, parse_endpoint, split_address
@@ -45,8 +46,15 @@ def test_arbitrary_text_parses_or_fails_with_one_line(text: str) -> None:
     ("text", "message"),
     [
         ("n1", "'n1' has no port"),
-        (":7400", "has no port"),
-        ("http://n1:7400", "has no port"),
+        (":7400", "has no valid host"),
+        ("n1:70000", "has the invalid port '70000'"),
+        ("http://n1:7400", "is a URL, not an address; write n1:7400$"),
+        ("http://n1/", "write n1:7400$"),
+        ("http://", "write host:port$"),
+        ("https://n1:2379/v3", "write n1:2379, and enable TLS by setting KVORUM_TLS_CA"),
+        ("::1:7400", r"without brackets; write \[::1\]:7400$"),
+        ("::1", r"without brackets; write \[::1\]:7400$"),
+        ("[::1]", "has no port"),
         ("dns:///n1", "has no port; write dns:///name:port"),
         ("dns://a/b/c:1", "has no port; write dns:///name:port"),
         ("dns:///a..b:1", "valid DNS name"),
@@ -74,3 +82,21 @@ def test_node_address_must_be_single_address() -> None:
     for several in ("n1:1,n2:1", "dns:///n1.example:7400"):
         with pytest.raises(InvalidRequest, match="not the address of a single node"):
             parse_address(several)
+
+
+@pytest.mark.parametrize(
+    ("variable", "given", "expected"),
+    [("a:1,b:2", None, "a:1,b:2"), ("a:1", "c:3", "c:3"), ("", None, DEFAULT_ENDPOINTS)],
+)
+def test_clients_default_to_endpoints_variable(
+    monkeypatch: pytest.MonkeyPatch, variable: str, given: str | None, expected: str
+) -> None:
+    monkeypatch.setenv("KVORUM_ENDPOINTS", variable)
+    with Client(*([given] if given else [])) as kv:
+        assert ",".join(kv.endpoints()) == expected
+
+
+def test_invalid_endpoints_variable_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("KVORUM_ENDPOINTS", "n1")
+    with pytest.raises(InvalidRequest, match="KVORUM_ENDPOINTS is invalid: endpoint 'n1'"):
+        AsyncClient()
