@@ -237,6 +237,18 @@ _ERROR_TYPES: dict[int, type[KvorumError]] = {
 }
 
 
+def code_name(code: int) -> str:
+    """Return the name of a node's error code, or its number if this release does not know it.
+
+    >>> code_name(wire.NOT_LEADER), code_name(9999)
+    ('NOT_LEADER', '9999')
+    """
+    try:
+        return wire.ErrorCode.Name(code)
+    except ValueError:
+        return str(code)
+
+
 def from_wire(error: wire.Error) -> KvorumError:
     """Convert a node's error to an exception; an unknown code gives a plain `KvorumError`.
 

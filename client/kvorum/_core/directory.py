@@ -19,10 +19,27 @@ from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
 
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
+FAST_STEPS = 200
+"""The number of steps before a search slows down. They take about three seconds, which covers
+several elections with the default timeouts.
+"""
+SEARCH_GROWTH, SEARCH_SECONDS_MAX = 1.1, 0.2
+"""The factor by which each further step increases the delay, and the longest delay."""
 LOST_STEPS = 24
 """After this many failed steps, a search includes nodes that are not known to hold the group."""
 PROBE_SECONDS = 0.250
 """The time allowed for an untrusted target to respond to a probe, or for a link to open."""
+
+
+def search_delay(steps: int) -> float:
+    """Return the seconds to wait, without jitter, before a search for a leader tries the next node.
+    `steps` is the number of nodes tried since the last successful response.
+
+    >>> search_delay(FAST_STEPS), search_delay(1_000_000)
+    (0.01, 0.2)
+    """
+    slow_steps = min(max(0, steps - FAST_STEPS), 100)  # a larger exponent could overflow
+    return min(SEARCH_SECONDS * SEARCH_GROWTH**slow_steps, SEARCH_SECONDS_MAX)
 
 
 class Directory:
@@ -248,7 +265,7 @@ class Directory:
             if self.suggest(route, error.leader, now):
                 return
         if route.target is link:
-            route.search(now + SEARCH_SECONDS * (1 + self._jitter()))
+            route.search(now + search_delay(route.steps) * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
         """Follow a leader hint: send the requests in the queue `route` to `address`, which a node

@@ -25,6 +25,7 @@ from kvorum._core.call import (
 from kvorum._core.directory import PROBE_SECONDS, Directory
 from kvorum._core.frames import Packer, next_frame
 from kvorum._core.link import SILENCE_SECONDS, Link, LinkState
+from kvorum._core.log import SILENT, Log
 from kvorum._core.pending import PendingCalls
 from kvorum._core.retry_queue import RetryQueue
 from kvorum._core.route import Route, requeue
@@ -34,6 +35,7 @@ from kvorum._errors import (
     KvorumError,
     Unauthenticated,
     WrongCluster,
+    code_name,
     from_wire,
 )
 from kvorum._operations import REQUEST_BYTES_MAX
@@ -65,7 +67,9 @@ class Dispatcher:
         cluster_id: bytes = b"",
         sessions: bool = True,
         balancing: Balancing = "sticky",
+        log: Log = SILENT,
     ) -> None:
+        self._log = log
         self.directory = Directory(endpoints, jitter)
         self._balancer = Balancer(self.directory, balancing, jitter)
         self._jitter = jitter
@@ -76,6 +80,7 @@ class Dispatcher:
         self._to_open: list[Link] = []
         self._next_sweep = 0.0
         self._wrong_cluster = ""
+        self._is_closed = False
         self._principal = 0
         """The number of the user that the nodes authenticated this client as."""
         self.cluster_id = cluster_id
@@ -167,6 +172,7 @@ class Dispatcher:
 
         A write that may already have been applied fails with `UnknownOutcome` instead.
         """
+        self._is_closed = True
         self.pending.fail_all(error)
 
     def reset(self) -> None:
@@ -193,6 +199,7 @@ class Dispatcher:
             link.become_foreign(
                 f"belongs to cluster {hello.cluster_id.hex()}, not {self.cluster_id.hex()}"
             )
+            self._log.warning("ignoring %s: %s", link.address, link.reason)
             self._drop_target(link, now)
             if self.directory.all_foreign():
                 self._wrong_cluster = f"check the endpoints: {self.describe()}"
@@ -209,6 +216,7 @@ class Dispatcher:
         if another := self.directory.identity_mismatch(link, hello):
             return another  # its hello has supplied all addresses, including its own
         link.become_ready(now)
+        self._log.info("connected to %s", link.address)
         for call in self.contact.queries:
             self.pending.succeed(call, None)
         self.contact.queries.clear()
@@ -223,6 +231,7 @@ class Dispatcher:
         """Handle a connection to a node that ended or failed to open."""
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
+        self._log_broken(link, reason)
         lost = link.become_idle(reason, now, self._jitter())
         self._drop_target(link, now)
         to_resend: list[Request] = []
@@ -235,8 +244,19 @@ class Dispatcher:
                 if not call.repeatable:
                     self.pending.fail(call, response_lost(call, f"no session, {link.describe()}"))
                     continue
+            self._log.debug("retrying %s, which %s did not answer", call.request, link.address)
             to_resend.append(call)
         requeue(to_resend)
+
+    def _log_broken(self, link: Link, reason: str) -> None:
+        if link.unwanted or self._is_closed:
+            self._log.debug("closed the connection to %s", link.address)
+        elif link.state is LinkState.READY:
+            self._log.warning("lost the connection to %s: %s", link.address, reason)
+        else:
+            # A node that stays down causes only one warning.
+            log = self._log.debug if link.failures else self._log.warning
+            log("cannot connect to %s: %s", link.address, reason)
 
     def unauthenticated(self, reason: str) -> None:
         """Handle a node's rejection of the client's credentials. If the client has no open
@@ -293,6 +313,9 @@ class Dispatcher:
                 requeue(to_resend)
             for route in served:
                 route.confirm(link, now)
+                if route.leader != link.address and route.target is link and not route.any_replica:
+                    route.leader = link.address
+                    self._log.info("the leader of group %d is %s", route.group, link.address)
                 route.record_log_time(link, replies.log_time, now)
                 route.term, route.revision = replies.term, replies.revision
                 if route.opening is not None and route.opening.promise.done():
@@ -438,6 +461,7 @@ class Dispatcher:
         """Handle the `error` with which a node rejected `call`. Return whether to resend the call
         immediately.
         """
+        self._log.debug("%s rejected %s: %s", link.address, call.request, code_name(error.code))
         route = call.route
         if route.target is link:
             route.probe_sent_at = 0.0
@@ -532,6 +556,8 @@ class Dispatcher:
         if (has_overdue or (probe_lost and route.has_work())) and route.silent(
             now, _silence_max(route)
         ):
+            if not target.suspect:
+                self._log.warning("%s does not respond; trying other nodes", target.address)
             target.mark_suspect(now)
             route.search(now)
             route.requeue(

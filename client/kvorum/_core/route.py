@@ -3,7 +3,7 @@
 A route sends to its target. A target is trusted if it has responded for the group or was reported
 as the leader. An untrusted target gets a single call, the probe, until it responds, so a leader
 search costs one rejected request per step however many calls wait. Without a target, the route
-tries candidates in round-robin order every 10 to 20 ms.
+tries candidates in round-robin order every 10 to 20 ms, and less often during a long outage.
 
 A group's commands and linearizable queries share a route, because both need the leader. Stale reads
 have a separate route on which any replica is trusted. That route may be spread over all replicas
@@ -39,6 +39,7 @@ class Route:
         "group",
         "is_probing",
         "is_spread",
+        "leader",
         "log_time",
         "log_time_received_at",
         "opening",
@@ -68,6 +69,8 @@ class Route:
         self.session: ClientSession | None = None
         self.opening: CommandCall | None = None
         self.target: Link | None = None
+        self.leader = ""
+        """The address of the last node that served a request as the leader."""
         self.trusted = False
         self.probe_sent_at = 0.0
         self.targeted_at = 0.0

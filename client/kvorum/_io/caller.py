@@ -68,6 +68,7 @@ class Caller:
             cluster_id=cluster_id,
             sessions=sessions,
             balancing=balancing,
+            log=environment.log,
         )
         self.connections = Connections(
             self.dispatcher,

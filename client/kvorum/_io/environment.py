@@ -6,11 +6,13 @@ calls to single nodes (status, backup) are exempt.
 """
 
 import dataclasses
+import logging
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from kvorum._core.log import Log
 from kvorum._io.channel import Connect, Dial, LookUp, Stream, Transport
 from kvorum._io.connector import Connector
 from kvorum._io.login import Login
@@ -18,6 +20,10 @@ from kvorum_proto.clock import boot_time
 from kvorum_proto.net.endpoints import Answer, DnsName
 from kvorum_proto.net.tls import Tls
 from kvorum_proto.wire.stream import dial
+
+LOGGER = logging.getLogger("kvorum")
+# Without a handler, Python would print warnings in programs that have not configured logging.
+LOGGER.addHandler(logging.NullHandler())
 
 
 async def resolve_name(name: DnsName) -> Answer:
@@ -42,6 +48,7 @@ class Environment:
     """
     clock: Callable[[], float] = boot_time
     """The clock for leases, in seconds. Everything else uses the event loop's clock."""
+    log: Log = LOGGER
     login: Login | None = None
     """The credentials that `connect` and `dial` use."""
 

@@ -57,7 +57,13 @@ class LeaseKeeper:
 
         If the lease is lost, `ended` is called with the reason before the cluster can expire it.
         """
-        kept_lease = KeptAliveLease(group, lease, ttl=ttl, since=since, ended=ended)
+
+        def report(reason: str) -> None:
+            if not self._is_closed:
+                self.caller.environment.log.warning("lost lease %d: %s", lease, reason)
+            ended(reason)
+
+        kept_lease = KeptAliveLease(group, lease, ttl=ttl, since=since, ended=report)
         self._renewals.keep(kept_lease)
         self._set_timer()
         return kept_lease

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TypeVar
 
 from kvorum import AsyncClient
+from kvorum._core.log import SILENT
 from kvorum._core.results import Decoder
 from kvorum._core.route import Route
 from kvorum._io.caller import Caller, Pending
@@ -67,7 +68,10 @@ class NodeClient(AsyncClient):
             return LoggedIn(await dial(address, method), lambda: True)
 
         self._environment = Environment(
-            connect=partial(Stream, dial=dial_as_user), dial=dial_as_user, randomness=randomness
+            connect=partial(Stream, dial=dial_as_user),
+            dial=dial_as_user,
+            randomness=randomness,
+            log=SILENT,
         )
         super().__init__(address)
         self.caller = self._caller

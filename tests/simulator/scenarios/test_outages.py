@@ -1,0 +1,89 @@
+"""Tests of the client's search for a leader during a failover and an outage, in simulated time."""
+
+import asyncio
+import logging
+
+import pytest
+
+from kvorum import KvorumError
+from kvorum._core import directory
+from kvorum_server.config import Config
+from tests.simulator.clients.process import Process
+from tests.simulator.scenarios.process_cluster import quiet_cluster
+
+
+def failover_seconds(seed: int, fault: str) -> float:
+    """Return how long a put takes that starts when the leader crashes or pauses."""
+    took: list[float] = []
+    with quiet_cluster(seed=seed, nodes=3, config=Config()) as setup:
+
+        async def program(process: Process) -> None:
+            async with process.client() as kv:
+                await kv.put("key", "before")
+                (group,) = setup.cluster.key_groups
+                leader = next(n for n in setup.cluster.nodes if n.manager.replicas[group].is_leader)
+                leader.pause() if fault == "pause" else leader.crash(power_loss=False)
+                setup.cluster.links_changed()
+                begin = process.loop.time()
+                await kv.put("key", "after")
+                took.append(process.loop.time() - begin)
+                leader.resume() if fault == "pause" else leader.start()
+                setup.cluster.links_changed()
+
+        setup.enter(program).start()
+    return took[0]
+
+
+def outage(log: pytest.LogCaptureFixture, seed: int = 1) -> tuple[float, float]:
+    """Stop two of three nodes for 15 s while three clients write. Return the rejected requests per
+    second in the last 5 s, and the seconds from the next election to the last client's success.
+    """
+    log.set_level(logging.DEBUG, "kvorum")
+    succeeded_at: list[float] = []
+    measured: list[float] = []
+    with quiet_cluster(seed=seed, nodes=3, config=Config()) as setup:
+
+        async def write(process: Process) -> None:
+            async with process.client() as kv:
+                await kv.put("key", "before")
+                await asyncio.sleep(2)
+                while True:
+                    try:
+                        await kv.put("key", "after")
+                    except KvorumError:
+                        continue
+                    succeeded_at.append(process.loop.time())
+                    return
+
+        async def operate(process: Process) -> None:
+            await asyncio.sleep(1)
+            for node in setup.cluster.nodes[1:]:
+                node.crash(power_loss=False)
+            setup.cluster.links_changed()
+            await asyncio.sleep(10)
+            log.clear()
+            await asyncio.sleep(5)
+            measured.append(sum("rejected" in line for line in log.messages) / 5)
+            for node in setup.cluster.nodes[1:]:
+                node.start()
+            setup.cluster.links_changed()
+            while not setup.has_leader:
+                await asyncio.sleep(0.005)
+            measured.append(process.loop.time())
+
+        for program in (write, write, write, operate):
+            setup.enter(program).start()
+    return measured[0], max(succeeded_at) - measured[1]
+
+
+def test_clients_back_off_without_quorum_and_resume_soon(caplog: pytest.LogCaptureFixture) -> None:
+    rejections_per_second, seconds_to_resume = outage(caplog)
+    assert 3 < rejections_per_second <= 15
+    assert seconds_to_resume < 0.5
+
+
+@pytest.mark.parametrize("fault", ["crash", "pause"])
+def test_backoff_does_not_delay_failover(monkeypatch: pytest.MonkeyPatch, fault: str) -> None:
+    with_backoff = [failover_seconds(seed, fault) for seed in range(3)]
+    monkeypatch.setattr(directory, "SEARCH_SECONDS_MAX", directory.SEARCH_SECONDS)
+    assert with_backoff == [failover_seconds(seed, fault) for seed in range(3)]
