@@ -32,6 +32,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.views.output import as_typed
+from kvorum_proto.durability import full_sync
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
 
 BACKDATED = timedelta(minutes=5)
@@ -524,6 +525,6 @@ def _write_temporary(path: Path, content: bytes, mode: int, undo: ExitStack) -> 
     with open(descriptor, "wb") as file:
         file.write(content)
         file.flush()
-        os.fchmod(descriptor, mode)
-        os.fsync(descriptor)
+        os.chmod(descriptor if os.chmod in os.supports_fd else written, mode)
+        full_sync(descriptor)
     return written

@@ -6,6 +6,7 @@ raises :class:`Stop`. :func:`stop_for` is the only place that maps SDK errors to
 
 from __future__ import annotations
 
+import sys
 from enum import IntEnum
 
 from kvorum import (
@@ -99,3 +100,9 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
             return Stop(Exit.LOST, line)
         case _:
             return Stop(Exit.REFUSED, f"{subject}: {line}")
+
+
+def require_unix(feature: str) -> None:
+    """Exit the command with an error on Windows. `feature` names what needs a Unix system."""
+    if sys.platform == "win32":
+        raise Stop(Exit.REFUSED, f"{feature} is not supported on Windows; use WSL, Linux or macOS")

@@ -8,6 +8,11 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 
+def available_signals(*names: str) -> tuple[int, ...]:
+    """Return the numbers of the signals `names`, omitting those that this system does not have."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
 @contextmanager
 def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) -> Iterator[None]:
     """Call `action` in the event loop for each signal received during the block.

@@ -6,10 +6,12 @@ would then assume that it still holds a lock that expired hours ago.
 
 import time
 
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""macOS has no CLOCK_BOOTTIME; its CLOCK_MONOTONIC includes suspend time."""
+_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""macOS has no CLOCK_BOOTTIME; its CLOCK_MONOTONIC includes suspend time. Windows has neither
+clock, and its ``time.monotonic`` includes suspend time.
+"""
 
 
 def boot_time() -> float:
     """Return monotonic seconds from an arbitrary origin, including time spent suspended."""
-    return time.clock_gettime(_CLOCK)
+    return time.monotonic() if _CLOCK is None else time.clock_gettime(_CLOCK)

@@ -191,6 +191,9 @@ def ending_with_reader() -> Iterator[None]:
     """Interrupt the ``with`` block with OutputClosed if standard output is a pipe and the program
     that reads it exits.
     """
+    if sys.platform == "win32":  # its event loop cannot monitor pipes; the next write fails instead
+        yield
+        return
     loop, body = asyncio.get_running_loop(), asyncio.current_task()
     assert body is not None, "a coroutine runs in a task"
     has_left = False

@@ -17,11 +17,12 @@ from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any, Self
 
+from kvorum_cli.exits import require_unix
 from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.guarded.watchdog import GRACE_SECONDS, MARKER_VARIABLE, new_marker, process_tree_of
-from kvorum_cli.signals import handling_signals
+from kvorum_cli.signals import available_signals, handling_signals
 
-END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+END_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 POLL_SECONDS = 0.05
 
 
@@ -34,6 +35,7 @@ class EventCommand:
     """
 
     def __init__(self, command: str) -> None:
+        require_unix("running a command for each event")
         self._command = command
         self._process: subprocess.Popen[bytes] | None = None
         self._marker = ""

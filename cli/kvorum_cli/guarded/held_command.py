@@ -22,16 +22,15 @@ from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from types import TracebackType
 from typing import BinaryIO, NamedTuple, Protocol, Self, TypeVar
 
-from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
+from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop, require_unix
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.terminal import Terminal
-from kvorum_cli.signals import handling_signals
+from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.output import as_typed, write_note
 
-PASSED_ON = (
-    signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGTSTP, signal.SIGUSR1,
-    signal.SIGUSR2, signal.SIGWINCH,
-)  # fmt: skip
+PASSED_ON = available_signals(
+    "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGUSR1", "SIGUSR2", "SIGWINCH"
+)
 """Signals that are forwarded to the command."""
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
@@ -107,6 +106,7 @@ async def run_while_held(
     Raise Stop if the program does not exist, if the resource was lost, or if the command failed and
     `must_succeed` is set.
     """
+    require_unix(f"running a command while holding {name}")
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
     received: list[int] = []

@@ -16,10 +16,11 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Self
 
+from kvorum_cli.signals import available_signals
 from kvorum_cli.views.output import write_note
 
 STANDARD_STREAMS = (0, 1, 2)
-WANTS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
+WANTS_TERMINAL = available_signals("SIGTTIN", "SIGTTOU")
 
 
 class Terminal:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import fcntl
 import json
 import os
 import re
@@ -29,10 +28,11 @@ from pathlib import Path
 from typing import Literal
 
 from kvorum import TLS
-from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.exits import Exit, Stop, require_unix
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
 from kvorum_proto.agreement import PROTOCOL_DEFAULT, write_quorum_problem
+from kvorum_proto.durability import full_sync
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import installation_problem
 from kvorum_proto.user_files import private_opener
@@ -595,7 +595,7 @@ def _replace(path: Path, content: str) -> None:
     with open(fresh, "w", encoding="utf-8", opener=private_opener) as file:
         file.write(content + "\n")
         file.flush()
-        os.fsync(file.fileno())
+        full_sync(file.fileno())
     fresh.replace(path)
 
 
@@ -604,6 +604,9 @@ def lock_directory(directory: Path) -> ExitStack:
 
     Closing the returned stack releases the lock. Raise Stop on failure.
     """
+    require_unix("running nodes")
+    import fcntl  # Windows does not have this module
+
     with ExitStack() as stack:
         try:
             is_new = not directory.exists()
@@ -652,6 +655,7 @@ def command_lines() -> dict[int, str]:
 
 def require_server() -> None:
     """Raise Stop if the server extra is not installed."""
+    require_unix("running nodes")
     if problem := installation_problem():
         raise Stop(Exit.REFUSED, problem)
 

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
-import resource
 import shutil
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from kvorum_proto.clock import boot_time
+from kvorum_proto.durability import full_sync
 
 SYNCS = 50
 SYNC_BYTES = 4096
@@ -45,7 +46,7 @@ def findings(directory: Path) -> Iterator[Finding]:
 
 
 def sync_times_ms(directory: Path) -> list[float]:
-    """Return the fsync times of several small writes in `directory`, sorted."""
+    """Return the sync times of several small writes in `directory`, sorted."""
     times: list[float] = []
     with tempfile.NamedTemporaryFile(dir=directory, prefix=".kvorum-doctor-") as file:
         ends_at = time.perf_counter() + SYNCING_SECONDS_MAX
@@ -53,7 +54,7 @@ def sync_times_ms(directory: Path) -> list[float]:
             file.write(os.urandom(SYNC_BYTES))
             file.flush()
             begun_at = time.perf_counter()
-            os.fsync(file.fileno())
+            full_sync(file.fileno())
             times.append(1000 * (time.perf_counter() - begun_at))
     return sorted(times)
 
@@ -78,6 +79,10 @@ def _disk_findings(directory: Path) -> Iterator[Finding]:
 
 
 def _file_limit_findings() -> Iterator[Finding]:
+    if sys.platform == "win32":
+        return
+    import resource  # Windows does not have this module
+
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     if limit < FILES_MIN:
         yield (

@@ -35,7 +35,7 @@ from kvorum import (
 from kvorum_cli.exits import DIED_BY_SIGNAL, Exit, Stop
 from kvorum_cli.local.cluster import LocalCluster, LocalNode
 from kvorum_cli.settings import Settings
-from kvorum_cli.signals import handling_signals
+from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.groups import known_groups, write_quorum_line
 from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
 from kvorum_cli.views.table import (
@@ -59,7 +59,7 @@ STARTING = "starting"
 RUNNING = "running"
 """The node responds but denies the status request, because auth is enabled."""
 SERVING = (HEALTHY, "catching up", RUNNING)
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 
 
 class StatusPoller:

@@ -58,8 +58,8 @@ AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
 ROUND_TRIP = struct.Struct("=68xI")
 """The position of the smoothed round-trip time, in microseconds, in Linux's ``tcp_info``."""
 
-KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
-"""TCP keepalive settings: idle seconds, probe interval and probe count."""
+KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
+"""TCP keepalive settings: idle seconds (TCP_KEEPALIVE on macOS), probe interval and probe count."""
 UNACKNOWLEDGED_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
 """Values for TCP_USER_TIMEOUT: how long sent data may remain unacknowledged.
 

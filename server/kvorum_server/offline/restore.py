@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
+from kvorum_proto.durability import full_sync
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_proto.wire.backup_file import (
     BackupError,
@@ -241,7 +242,7 @@ def _staging(data: Path) -> Iterator[Path]:
 def _sync_directory(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        full_sync(descriptor)
     finally:
         os.close(descriptor)
 

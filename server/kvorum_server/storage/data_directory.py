@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from kvorum_proto.durability import full_sync
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import (
     DirectoryGone,
@@ -316,7 +317,7 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     path = target / DAMAGE_FILE
     path.write_text(f"{damage.found}\n", encoding="utf-8")
     with path.open("rb") as file:
-        os.fsync(file.fileno())
+        full_sync(file.fileno())
     for part in (STATE_DIRECTORY, LOG_DIRECTORY):
         if (data / part).exists():
             _move(data, part, target)
@@ -349,7 +350,7 @@ def mark_state_corrupt(data: Path, damage: StorageError) -> None:
     path = data / STATE_DIRECTORY / DAMAGE_FILE
     path.write_text(f"{damage}\n", encoding="utf-8")
     with path.open("rb") as file:
-        os.fsync(file.fileno())
+        full_sync(file.fileno())
     _sync(path.parent)
 
 
@@ -424,6 +425,6 @@ def _place(data: Path) -> Path:
 def _sync(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        full_sync(descriptor)
     finally:
         os.close(descriptor)

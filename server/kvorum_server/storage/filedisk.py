@@ -12,6 +12,7 @@ import stat
 import sys
 from pathlib import Path
 
+from kvorum_proto.durability import full_sync
 from kvorum_server.storage.disk import NoSpaceLeft
 from kvorum_server.storage.errors import DirectoryInUse, DirectoryUnusable
 
@@ -54,9 +55,7 @@ class LocalFile:
     def sync(self) -> None:
         """Make all writes to this file durable. Releases the GIL."""
         if sys.platform == "darwin":
-            fcntl.fcntl(
-                self._descriptor, fcntl.F_FULLFSYNC
-            )  # on macOS, fsync does not flush the drive's cache
+            full_sync(self._descriptor)
         else:
             os.fdatasync(self._descriptor)
 
@@ -147,7 +146,7 @@ class FileDisk:
 
     def sync_directory(self) -> None:
         """Make created, renamed and removed names durable."""
-        os.fsync(self._directory)
+        full_sync(self._directory)
 
     def free_bytes(self) -> int:
         """Return the space available to an unprivileged process."""
@@ -234,7 +233,7 @@ def make_durably(path: Path) -> None:
     path.mkdir(exist_ok=True)
     descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        full_sync(descriptor)
     finally:
         os.close(descriptor)
 
