@@ -54,6 +54,7 @@ nav:
       - guide/coordination.md
       - guide/testing.md
       - guide/moving-keys.md
+      - guide/observability.md
       - guide/other-languages.md
       - guide/from-etcd.md
   - Operations:

@@ -103,7 +103,8 @@ def main() -> None:
     gc.set_threshold(GARBAGE_AFTER_OBJECTS)
     code = run(sys.argv[1:])
     gc.freeze()
-    if code == Exit.INTERRUPTED and signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+    can_die = sys.platform != "win32" and signal.getsignal(signal.SIGINT) != signal.SIG_IGN
+    if code == Exit.INTERRUPTED and can_die:
         # Die from SIGINT instead of exiting, so that an enclosing shell loop stops too.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGINT)

@@ -201,6 +201,7 @@ def open_client(
         password=password,
         password_file=password_file,
         namespace=chosen.namespace_or_default or None,
+        tracing=False,
     )
 
 

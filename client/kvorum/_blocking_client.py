@@ -64,6 +64,7 @@ class Client(Blocking[AsyncClient]):
         password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
         namespace: Bytes | None = None,
+        tracing: bool = True,
     ) -> None:
         client = AsyncClient(
             endpoints,
@@ -78,6 +79,7 @@ class Client(Blocking[AsyncClient]):
             password_file=password_file,
             token=token,
             namespace=namespace,
+            tracing=tracing,
         )
         super().__init__(client, LoopThread(client._caller.connections, client.close))
 

@@ -24,6 +24,7 @@ from kvorum._io.connector import Security, tls_of
 from kvorum._io.environment import Environment
 from kvorum._io.login import login_of
 from kvorum._io.namespaced_caller import NamespacedCaller
+from kvorum._io.tracing import SpanTarget, traced
 from kvorum._kv.browsing import BrowsingMethods
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease_commands import LeaseMethods
@@ -37,6 +38,8 @@ from kvorum._types import Bytes, Duration
 T = TypeVar("T")
 
 
+# `Optimistic.update` records the span of `update`. The other excluded methods are not requests.
+@traced("", "_caller", scan="scan", update=None, close=None, endpoints=None, run_as_leader=None)
 class AsyncClient(
     RecipeMethods,
     TransactionMethods,
@@ -92,6 +95,8 @@ class AsyncClient(
         token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
         namespace: Confine all keys and recipe names to a prefix. With `namespace="team-a"`,
             `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads only keys under `team-a/`.
+        tracing: Whether to record an OpenTelemetry span for each call, if the application has set a
+            tracer provider.
 
     Raises:
         InvalidRequest: An argument is invalid.
@@ -122,6 +127,7 @@ class AsyncClient(
         password_file: str | os.PathLike[str] | None = None,
         token: str | None = None,
         namespace: Bytes | None = None,
+        tracing: bool = True,
     ) -> None:
         timeout = as_seconds(timeout)
         if not timeout > 0:
@@ -132,8 +138,9 @@ class AsyncClient(
         _check_transport(transport)
         if isinstance(cluster_id, str):
             cluster_id = bytes.fromhex(cluster_id)
+        parsed = endpoints_of(endpoints, self._variables)
         caller = self._caller_type(namespace)(
-            endpoints_of(endpoints, self._variables),
+            parsed,
             timeout=timeout,
             cluster_id=cluster_id or b"",
             sessions=sessions,
@@ -144,6 +151,8 @@ class AsyncClient(
                 login_of(user, password, token, self._variables, password_file),
             ),
         )
+        if tracing:
+            caller.span_target = SpanTarget.of(parsed, caller.name_prefix)
         super().__init__(caller)
 
     async def __aenter__(self) -> Self:

@@ -151,7 +151,7 @@ async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
     """Wait until all running nodes are serving or startup has failed; return their statuses."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
-    async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
+    async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls, tracing=False) as client:
         watcher = StatusPoller(cluster, client)
         while not serves(views := await watcher.poll()) and loop.time() < deadline:
             dead = _dead(cluster, views)
@@ -198,7 +198,9 @@ async def run_in_foreground(
         try:
             cluster.start(cluster.manifest.nodes)
             directory_lock.close()
-            async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls) as client:
+            async with AsyncClient(
+                cluster.manifest.endpoints, tls=cluster.tls, tracing=False
+            ) as client:
                 watcher = StatusPoller(cluster, client)
                 if sys.stdout.isatty() and not settings.json:
                     await _show_live(cluster, watcher, settings, stop_requested)

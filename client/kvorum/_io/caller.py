@@ -21,6 +21,7 @@ from kvorum._errors import DeadlineExceeded, KvorumError, Unavailable, UnknownOu
 from kvorum._io.connections import Connections
 from kvorum._io.environment import Environment
 from kvorum._io.pump import HEAD_START_CALLS
+from kvorum._io.tracing import SpanTarget
 from kvorum._operations import as_timeout
 from kvorum._types import Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
@@ -49,6 +50,8 @@ class Caller:
 
     name_prefix = b""
     """The prefix of all recipe names: the client's namespace, if it has one."""
+    span_target: SpanTarget | None = None
+    """The database that this client's OpenTelemetry spans describe, or None for no spans."""
 
     def __init__(
         self,

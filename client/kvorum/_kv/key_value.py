@@ -25,6 +25,7 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
+from kvorum._io.tracing import CALLER_STACKLEVEL
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.txn_reads import complete_reads
@@ -221,7 +222,7 @@ class KeyValue:
             assert (await kv.delete_range(prefix="cache/")).deleted == 2
         """
         key, range_end = range_of(start, end, prefix)
-        check_everything(key, range_end, everything, 2)
+        check_everything(key, range_end, everything, CALLER_STACKLEVEL)
         table = await self._caller.table("delete_range", timeout)
         positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
         is_spread = len(positions) > 1
@@ -315,7 +316,7 @@ class KeyValue:
             warnings.warn(
                 "compare_and_set removed the ttl or lease of the key, which no longer expires; "
                 "pass keep_ttl=True to keep it, or keep_ttl=False to remove it without a warning",
-                stacklevel=2,
+                stacklevel=CALLER_STACKLEVEL,
             )
         return PutResult(revision)
 

@@ -20,6 +20,7 @@ from kvorum._errors import (
     Unavailable,
     UnknownOutcome,
 )
+from kvorum._io.tracing import traced
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import as_ttl_ms
@@ -34,6 +35,7 @@ PARTIES_MAX = 64
 """One txn admits all parties with a compare and a put for each. Nodes of 0.2.0 allow 128 in sum."""
 
 
+@traced("barrier.", "_client.caller")
 class Barrier:
     """A gate that one client closes and any number of clients wait on.
 

@@ -12,6 +12,7 @@ from typing import Literal, TypeAlias, get_args
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._errors import InvalidRequest, Locked, NotAnInteger, OutOfBounds
+from kvorum._io.tracing import traced
 from kvorum._operations import DECIMAL, INT64_MAX, INT64_MIN, DeleteRange, Put, as_int64, as_key
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.lock import Lock
@@ -25,6 +26,7 @@ CounterMode: TypeAlias = Literal["atomic", "optimistic", "pessimistic", "striped
 STRIPES = 16
 
 
+@traced("counter.", "_client.caller")
 class Counter:
     """An integer that many clients can add to concurrently.
 

@@ -20,6 +20,7 @@ from kvorum._blocking import (
     plain,
     releasing,
 )
+from kvorum._io.tracing import traced
 from kvorum._operations import Field, Put
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.contender import participant
@@ -29,6 +30,7 @@ from kvorum._recipes.wait_queue import WaitQueue
 from kvorum._types import Bytes, Duration, Participant
 
 
+@traced("election.", "_client.caller")
 class Leadership(Lock):
     """A candidate in an election. Its `async with` block runs once it has become the leader.
 
@@ -67,6 +69,7 @@ class Leadership(Lock):
             raise self._guard.failure()
 
 
+@traced("election.", "_client.caller")
 class Election:
     """A leader election among clients.
 

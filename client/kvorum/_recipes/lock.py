@@ -20,6 +20,7 @@ from kvorum._blocking import (
 )
 from kvorum._errors import InvalidRequest, Locked, LockLost
 from kvorum._io.loop_thread import current_owner
+from kvorum._io.tracing import traced
 from kvorum._kv.guard import LossGuard
 from kvorum._operations import as_bytes, as_ttl_ms
 from kvorum._recipes.client import Hold, RecipeClient
@@ -29,6 +30,7 @@ from kvorum._recipes.wait_timeout import Begin, wait_timeout
 from kvorum._types import Bytes, Duration, Participant
 
 
+@traced("lock.", "_client.caller")
 class Lock:
     """A distributed lock, granted in request order and acquired with `async with`.
 

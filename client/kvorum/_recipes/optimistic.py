@@ -18,6 +18,7 @@ from kvorum._blocking import Blocking, attribute, blocking
 from kvorum._errors import Conflict, DeadlineExceeded, InvalidRequest
 from kvorum._io.commit_budget import CommitBudget
 from kvorum._io.loop_thread import current_owner
+from kvorum._io.tracing import traced
 from kvorum._kv.key_value import exchange, is_unchanged
 from kvorum._operations import as_bytes, as_key
 from kvorum._recipes.client import RecipeClient, Turn
@@ -30,6 +31,7 @@ Change: TypeAlias = Callable[[bytes | None], Bytes | Awaitable[Bytes | None] | N
 """Maps a key's value (None if absent) to its new value (None to leave it unchanged)."""
 
 
+@traced("", "_client.caller")
 class Optimistic:
     """Updates one key by optimistic concurrency control: it reads the value, computes a new one,
     and retries if another client wrote the key meanwhile. It counts attempts and conflicts.

@@ -30,6 +30,7 @@ from kvorum._errors import (
     UnknownOutcome,
 )
 from kvorum._io.caller import Pending
+from kvorum._io.tracing import traced
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
@@ -115,6 +116,7 @@ def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
     return jobs[len(ahead)] if len(jobs) > len(ahead) else b"", ahead
 
 
+@traced("queue.", "_queue._client.caller", __aenter__="queue.take")
 class Job:
     """A job from a `Queue`, held for the duration of an `async with` block.
 
@@ -216,6 +218,7 @@ class Job:
             raise failure from error
 
 
+@traced("queue.", "_client.caller", _finish="queue.acknowledge")
 class Queue:
     """A FIFO job queue with at-least-once delivery.
 

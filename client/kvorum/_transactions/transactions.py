@@ -27,6 +27,7 @@ from kvorum._errors import (
     TransactionAborted,
 )
 from kvorum._io.caller import Caller
+from kvorum._io.tracing import traced
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import (
     REQUEST_BYTES_MAX,
@@ -87,6 +88,7 @@ _OUTCOMES: dict[TransactionOutcome, Outcome] = {
 }
 
 
+@traced("transaction.", "_caller", _end="transaction.commit")
 class Transaction:
     """A serializable transaction over keys in any partitions.
 

@@ -73,7 +73,7 @@ class NodeClient(AsyncClient):
             randomness=randomness,
             log=SILENT,
         )
-        super().__init__(address)
+        super().__init__(address, tracing=False)
         self.caller = self._caller
         self.user = user
         """The user for which ``dial`` issues tokens."""

@@ -57,7 +57,7 @@ EXIT_CODES_ON_WINDOWS = {
     "--help": 0,
     "get greeting": 0,
     "status": 0,
-    "watch greeting --revision 1 --count 1": 0,
+    "watch greeting --from 1 --limit 1": 0,
     "backup save saved.kvorum": 0,
     "cert ca": 0,
     "up": 5,

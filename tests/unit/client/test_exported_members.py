@@ -59,4 +59,6 @@ def test_options_are_keyword_only(name: str) -> None:
 
 def test_client_methods_are_plain_functions_for_static_tools() -> None:
     assert inspect.getattr_static(AsyncClient, "lock") is RecipeMethods.lock
-    assert inspect.getattr_static(AsyncClient, "status") is ClusterMethods.status
+    status = inspect.getattr_static(AsyncClient, "status")  # wrapped for OpenTelemetry
+    assert inspect.iscoroutinefunction(status)
+    assert inspect.unwrap(status) is ClusterMethods.status

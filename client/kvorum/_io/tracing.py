@@ -1,0 +1,175 @@
+"""OpenTelemetry spans for the SDK's methods, following the conventions for database clients.
+
+If OpenTelemetry is not installed, the methods are not wrapped at all. If it is installed, the
+wrappers do nothing until the application has imported it and set a tracer provider.
+
+Spans contain no keys, values, credentials or exception messages, since messages may quote values.
+"""
+
+import functools
+import inspect
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import contextmanager
+from dataclasses import dataclass
+from importlib import import_module
+from importlib.util import find_spec
+from operator import attrgetter
+from typing import Any, TypeVar
+
+from kvorum._core.scan import Paged
+from kvorum._errors import KvorumError, code_name
+from kvorum._version import __version__
+from kvorum_proto.net.endpoints import Endpoint, split_address
+
+IS_INSTALLED = find_spec("opentelemetry") is not None
+CALLER_STACKLEVEL = 3 if IS_INSTALLED else 2
+"""The `stacklevel` with which a warning in a traced method points to the application's call."""
+API_MODULE = "opentelemetry.trace"
+
+C = TypeVar("C", bound=type)
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class SpanTarget:
+    """Describes the database in all spans of one client. `name` ends each span's name."""
+
+    name: str
+    attributes: Mapping[str, str | int]
+
+    @classmethod
+    def of(cls, endpoints: Sequence[Endpoint], namespace_prefix: bytes) -> "SpanTarget":
+        """Return the description for a client with these `endpoints` and this key prefix."""
+        name = ""
+        attributes: dict[str, str | int] = {"db.system.name": "kvorum"}
+        # Several endpoints have no common address.
+        if len(endpoints) == 1:
+            only = endpoints[0]
+            found = split_address(only) if isinstance(only, str) else (only.name, only.port)
+            assert found is not None, "the endpoints are validated"
+            name = attributes["server.address"] = found[0]
+            if found[1]:
+                attributes["server.port"] = found[1]
+                name = only if isinstance(only, str) else f"{name}:{found[1]}"
+        if namespace_prefix:
+            name = namespace_prefix.removesuffix(b"/").decode(errors="backslashreplace")
+            attributes["db.namespace"] = name
+        return cls(name, attributes)
+
+
+def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
+    """Return a class decorator that records a span for each call of a public coroutine method.
+
+    The operation name is `prefix` followed by the method name. `caller` is the attribute path from
+    an instance to its `Caller`. `names` maps further methods to operation names, or to None to
+    exclude them. Such a method must be a coroutine method or return a `Paged` iterator.
+    """
+
+    def decorate(cls: C) -> C:
+        if not IS_INSTALLED:
+            return cls
+        target_of = attrgetter(f"{caller}.span_target")
+        public = {
+            name: prefix + name
+            for name, method in inspect.getmembers(cls, inspect.iscoroutinefunction)
+            if not name.startswith("_") and not hasattr(method, "__wrapped__")
+        }
+        for name, operation in (public | names).items():
+            if operation is not None:
+                method = getattr(cls, name)
+                wrap = _traced_call if inspect.iscoroutinefunction(method) else _traced_scan
+                setattr(cls, name, functools.wraps(method)(wrap(method, operation, target_of)))
+        return cls
+
+    return decorate
+
+
+def _traced_call(
+    method: Callable[..., Any], operation: str, target_of: Callable[[object], SpanTarget | None]
+) -> Callable[..., Any]:
+    is_batch = operation.endswith("_many")
+
+    async def call(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        if API_MODULE not in sys.modules or not (target := target_of(self)) or not _tracer():
+            return await method(self, *args, **kwargs)
+        with _span(operation, target) as span:
+            if is_batch and args and isinstance(args[0], Sized) and len(args[0]) > 1:
+                span.set_attribute("db.operation.batch.size", len(args[0]))
+            return await method(self, *args, **kwargs)
+
+    return call
+
+
+def _traced_scan(
+    method: Callable[..., Any], operation: str, target_of: Callable[[object], SpanTarget | None]
+) -> Callable[..., Any]:
+    def scan(self: object, /, *args: Any, **kwargs: Any) -> Any:
+        items = method(self, *args, **kwargs)
+        if API_MODULE not in sys.modules or not (target := target_of(self)) or not _tracer():
+            return items
+        return Paged(_traced_pages(items.pages, operation, target))
+
+    return scan
+
+
+async def _traced_pages(
+    pages: AsyncIterator[Iterable[T]], operation: str, target: SpanTarget
+) -> AsyncIterator[Iterable[T]]:
+    """Yield `pages`, and record a span for the time that each one takes to arrive."""
+    is_first = True
+    while True:
+        # The span is created afterwards, because reaching the end is usually not a request.
+        started_at = time.time_ns()
+        try:
+            page = await anext(pages, None)
+        except Exception:
+            with _span(operation, target, started_at):
+                raise
+        if page is not None or is_first:
+            with _span(operation, target, started_at):
+                is_first = False
+        if page is None:
+            return
+        yield page
+
+
+@functools.cache
+def _api() -> Any:
+    return import_module(API_MODULE)
+
+
+_tracers: list[Any] = []
+"""The tracer, once it exists. OpenTelemetry allows setting the provider only once."""
+
+
+def _tracer() -> Any:
+    """Return the OpenTelemetry tracer, or None if the application has not set a provider."""
+    if not _tracers:
+        provider = _api().get_tracer_provider()
+        if isinstance(provider, _api().ProxyTracerProvider):
+            return None
+        _tracers.append(provider.get_tracer("kvorum", __version__))
+    return _tracers[0]
+
+
+@contextmanager
+def _span(operation: str, target: SpanTarget, started_at: int | None = None) -> Iterator[Any]:
+    """Record the block as a span. `started_at` overrides its start, in Unix nanoseconds."""
+    with _tracer().start_as_current_span(
+        f"{operation} {target.name}".rstrip(),
+        kind=_api().SpanKind.CLIENT,
+        attributes={**target.attributes, "db.operation.name": operation},
+        start_time=started_at,
+        record_exception=False,
+        set_status_on_exception=False,
+    ) as span:
+        try:
+            yield span
+        except Exception as error:
+            span.set_status(_api().StatusCode.ERROR)
+            span.set_attribute("error.type", type(error).__qualname__)
+            if isinstance(error, KvorumError) and error._code:
+                span.set_attribute("db.response.status_code", code_name(error._code))
+            raise
