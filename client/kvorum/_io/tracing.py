@@ -124,7 +124,7 @@ async def _traced_pages(
         started_at = time.time_ns()
         try:
             page = await anext(pages, None)
-        except Exception:
+        except Exception:  # raised again, after the span has recorded it
             with _span(operation, target, started_at):
                 raise
         if page is not None or is_first:

@@ -10,6 +10,7 @@ from kvorum._core import directory
 from kvorum_server.config import Config
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import quiet_cluster
+from tests.simulator.world.scheduler import SECOND
 
 
 def failover_seconds(seed: int, fault: str) -> float:
@@ -52,7 +53,7 @@ def outage(log: pytest.LogCaptureFixture, seed: int = 1) -> tuple[float, float]:
                         await kv.put("key", "after")
                     except KvorumError:
                         continue
-                    succeeded_at.append(process.loop.time())
+                    succeeded_at.append(setup.scheduler.now / SECOND)
                     return
 
         async def operate(process: Process) -> None:
@@ -69,7 +70,7 @@ def outage(log: pytest.LogCaptureFixture, seed: int = 1) -> tuple[float, float]:
             setup.cluster.links_changed()
             while not setup.has_leader:
                 await asyncio.sleep(0.005)
-            measured.append(process.loop.time())
+            measured.append(setup.scheduler.now / SECOND)
 
         for program in (write, write, write, operate):
             setup.enter(program).start()
@@ -79,7 +80,7 @@ def outage(log: pytest.LogCaptureFixture, seed: int = 1) -> tuple[float, float]:
 def test_clients_back_off_without_quorum_and_resume_soon(caplog: pytest.LogCaptureFixture) -> None:
     rejections_per_second, seconds_to_resume = outage(caplog)
     assert 3 < rejections_per_second <= 15
-    assert seconds_to_resume < 0.5
+    assert 0 < seconds_to_resume < 0.5
 
 
 @pytest.mark.parametrize("fault", ["crash", "pause"])

@@ -13,11 +13,11 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.sdk.trace.sampling import ALWAYS_OFF, ParentBased
 
 from kvorum import AsyncClient, Client, LeaseLost, NotAnInteger, Unavailable
 from kvorum._core.endpoints import parse_endpoints
 from kvorum._core.log import SILENT
+from kvorum._io import tracing
 from kvorum._io.tracing import SpanTarget
 from kvorum_cli.settings import Settings, open_client
 from kvorum_proto.wire.stream import dial
@@ -28,19 +28,14 @@ from tests.kit.local_node import local_node
 SECRET = "hunter2"
 
 
-@pytest.fixture(scope="session")
-def session_exporter() -> InMemorySpanExporter:
-    """Set the global tracer provider. It drops the spans of other tests, which have no parent."""
-    exporter, provider = InMemorySpanExporter(), TracerProvider(ParentBased(ALWAYS_OFF))
-    provider.add_span_processor(SimpleSpanProcessor(exporter))
-    trace.set_tracer_provider(provider)
-    return exporter
-
-
 @pytest.fixture
-def exporter(session_exporter: InMemorySpanExporter) -> InMemorySpanExporter:
-    session_exporter.clear()
-    return session_exporter
+def exporter(monkeypatch: pytest.MonkeyPatch) -> InMemorySpanExporter:
+    """Set the global tracer provider for one test. `set_tracer_provider` cannot be undone."""
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
+    monkeypatch.setattr(tracing, "_tracers", [])
+    return exporter
 
 
 @pytest.fixture
@@ -115,6 +110,16 @@ async def test_blocking_calls_are_children_of_their_threads_span(
         await asyncio.to_thread(kv.close)
     for parent in parents:
         assert operations(exporter, parent) == ["lock.acquire", "put", "scan", "lock.release"]
+
+
+async def test_provider_may_be_set_after_first_call(
+    address: str, request: pytest.FixtureRequest
+) -> None:
+    async with AsyncClient(address) as kv:
+        await kv.put("key", "value")
+        exporter = request.getfixturevalue("exporter")
+        await kv.get("key")
+    assert [span.name for span in exporter.get_finished_spans()] == [f"get {address}"]
 
 
 async def test_failed_scan_is_an_error_span(exporter: InMemorySpanExporter) -> None:
