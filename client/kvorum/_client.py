@@ -39,7 +39,16 @@ T = TypeVar("T")
 
 
 # `Optimistic.update` records the span of `update`. The other excluded methods are not requests.
-@traced("", "_caller", scan="scan", update=None, close=None, endpoints=None, run_as_leader=None)
+@traced(
+    "",
+    "_caller",
+    scan="scan",
+    list_level="list_level",
+    update=None,
+    close=None,
+    endpoints=None,
+    run_as_leader=None,
+)
 class AsyncClient(
     RecipeMethods,
     TransactionMethods,

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kvorum_cli.exits import Exit, Stop
+from kvorum_proto.durability import full_sync
 from kvorum_proto.user_files import private_opener
 
 
@@ -29,7 +30,7 @@ def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
         with open(part, "xb", opener=private_opener) as opened:
             yield opened
             opened.flush()
-            os.fsync(opened.fileno())
+            full_sync(opened.fileno())
         part.replace(file)
         _sync_directory(file.parent)
     except OSError as error:
@@ -43,6 +44,6 @@ def _sync_directory(path: Path) -> None:
         return
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        full_sync(descriptor)
     finally:
         os.close(descriptor)

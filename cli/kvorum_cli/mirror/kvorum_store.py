@@ -37,6 +37,7 @@ class KvorumStore:
                 tls=tls or False,
                 user=side.user,
                 password=side.password,
+                tracing=False,
             )
 
     async def connect(self) -> None:
