@@ -73,6 +73,10 @@ class Comparison:
         self.outcomes[type(request).__name__, result.message if is_failed else "OK"] += 1
         if isinstance(request, etcd.CompactionRequest) and not is_failed:
             self._compacted = request.revision
+            # A follower serves watches from its own history, so it must apply the compaction.
+            read = etcd.RangeRequest(key=b"a", revision=request.revision - 1, serializable=True)
+            for one in self.nodes:
+                self._compare(read, one)
         return None if is_failed else result
 
     def _compare(self, request: Any, node: EtcdStub) -> Any:
