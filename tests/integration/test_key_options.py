@@ -6,8 +6,17 @@ from datetime import timedelta
 
 import pytest
 
-from kvorum import Client, DeadlineExceeded, DeleteRange, InvalidRequest, Locked, OutOfBounds
+from kvorum import (
+    AsyncClient,
+    Client,
+    DeadlineExceeded,
+    DeleteRange,
+    InvalidRequest,
+    Locked,
+    OutOfBounds,
+)
 from kvorum._kv.key_dict import KeyDict
+from tests.kit.local_node import local_node
 
 HOUR = timedelta(hours=1)
 
@@ -100,3 +109,13 @@ async def test_view_of_one_key_and_of_an_open_range(kv):
         assert (len(open_range), len(bounded), one["config"].text, len(one)) == (3, 2, "4", 1)
     with pytest.raises(InvalidRequest, match="not both"):
         kv.view(key="config", prefix="config/")
+
+
+async def test_revoking_the_lease_of_one_key_spares_other_partitions(tmp_path):
+    async with local_node(tmp_path, partitions=2) as node, AsyncClient(node.config.listen) as kv:
+        keys = [f"k{number}" for number in range(40)]
+        for key in keys:
+            await kv.put(key, "", ttl=HOUR)
+        leases = [item.lease for item in (await kv.get_many(keys)).values()]
+        assert len(set(leases)) == len(keys)
+        assert [await kv.revoke_lease(lease) for lease in leases] == [1] * len(keys)

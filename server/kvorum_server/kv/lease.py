@@ -33,6 +33,8 @@ HEAP_POPS_MAX = 4096
 HEAP_SLACK = 64
 """Number of stale heap entries that are tolerated regardless of the number of leases."""
 
+DISTINCT_IDS_LEVEL = 5
+
 TIMESTAMP_INTERVAL_MS = 3000
 """How often an idle group with leases appends an entry that records the time.
 
@@ -65,6 +67,15 @@ class LeaseState(NamedTuple):
     owner: int = 0
     """Number of the user that granted the lease. 0 = no owner; the first user to renew it owns it.
     """
+
+
+def id_offset_of(group: int, level: int) -> int:
+    """Return the number that partition `group` adds to the lease ids it chooses at feature `level`.
+
+    Clients revoke a lease in all partitions, so the ids that they choose must differ. The result
+    leaves the ids below 2**53, which JSON can represent.
+    """
+    return (group - 1) % 1024 << 42 if level >= DISTINCT_IDS_LEVEL else 0
 
 
 class LeaseTable:
@@ -145,11 +156,13 @@ class LeaseTable:
 
     # --- Entries and transactions ---
 
-    def begin_entry(self, index: int, stamp: int) -> None:
-        """Prepare to apply the log entry at `index`, whose timestamp is `stamp` (ms)."""
+    def begin_entry(self, index: int, stamp: int, id_offset: int = 0) -> None:
+        """Prepare to apply the log entry at `index`, whose timestamp is `stamp` (ms). `id_offset`
+        is added to the lease ids that the table chooses.
+        """
         assert not self._changed, "the previous entry is not finished"
         self.stamp = stamp
-        self._next_identity = index << POSITION_BITS
+        self._next_identity = id_offset + (index << POSITION_BITS)
 
     def finish_entry(self) -> None:
         """Write or delete the row of every lease that the current log entry changed."""

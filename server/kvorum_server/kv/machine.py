@@ -41,7 +41,12 @@ from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
 from kvorum_server.kv.footprint import PLAIN_WRITES
 from kvorum_server.kv.history import History
-from kvorum_server.kv.lease import TIMESTAMP_INTERVAL_MS, LeaseTable, timestamp_command
+from kvorum_server.kv.lease import (
+    TIMESTAMP_INTERVAL_MS,
+    LeaseTable,
+    id_offset_of,
+    timestamp_command,
+)
 from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
 from kvorum_server.kv.operations import Operations, check_revision, compacted
@@ -255,7 +260,7 @@ class KvMachine:
         versions, sessions, leases = self._versions, self._sessions, self._leases
         sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
-        leases.begin_entry(entry.index, entry.stamp)
+        leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
         versions.begin_entry(entry.stamp)
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
         is_signed = entry.level >= USERS_LEVEL
