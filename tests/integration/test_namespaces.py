@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, Client, Conflict, DeleteRange, Get, Increment, Put, Scan
+from kvorum import JSON, AsyncClient, Client, Conflict, DeleteRange, Get, Increment, Put, Scan
 from tests.kit.cluster import Cluster, reusable_cluster
 from tests.kit.shell import Shell
 
@@ -146,3 +146,14 @@ def test_blocking_client_and_cli_support_namespaces(
     assert kvorum("get", "x") == "1\n"
     assert kvorum("get", "team-a/web/x", "--namespace", "") == "1\n"
     assert "begins or ends with a slash" in kvorum("get", "x", "--namespace", "a/", code=5)
+
+
+async def test_listings_history_and_leader_jobs_stay_in_the_namespace(
+    team: AsyncClient, neighbour: AsyncClient
+) -> None:
+    await team.typed(JSON).put("app/size", 1)
+    await neighbour.put_many({"app/size": "2", "other/size": "3"})
+    assert [entry.key async for entry in team.list_level()] == [b"app/"]
+    (latest,) = await team.history("app/size", limit=1)
+    assert (latest.key, latest.json()) == (b"app/size", 1)
+    assert await team.run_as_leader("job", lambda _: neighbour.election("job").leader()) is None

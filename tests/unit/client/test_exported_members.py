@@ -54,7 +54,11 @@ def test_both_clients_have_same_signatures(name: str) -> None:
 def test_options_are_keyword_only(name: str) -> None:
     for parameter in inspect.signature(getattr(AsyncClient, name)).parameters.values():
         if parameter.name in {"timeout", "previous", "revision", "limit", "prefix", "atomic"}:
-            assert parameter.kind is parameter.KEYWORD_ONLY or name == "compact"
+            is_subject = (name, parameter.name) in {
+                ("compact", "revision"),
+                ("list_level", "prefix"),
+            }
+            assert parameter.kind is parameter.KEYWORD_ONLY or is_subject
 
 
 def test_client_methods_are_plain_functions_for_static_tools() -> None:

@@ -172,7 +172,7 @@ NAMESPACED = {
     *("value", "version", "create_revision", "mod_revision", "partition_of"),
     *("transaction", "run_transaction", "lease", "lease_info"),
     *("lock", "read_write_lock", "semaphore", "election", "queue", "party"),
-    *("barrier", "double_barrier"),
+    *("barrier", "double_barrier", "typed", "run_as_leader", "list_level", "history"),
 }
 CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),

@@ -18,12 +18,13 @@ ITEM = Item(b"key", b"value", 2, 3, 1)
 ERRORS = [
     Conflict("changed", ITEM),
     Compacted("gone", 7),
+    kvorum.DecodeError("not JSON", b"key"),
     kvorum.UnknownOutcome("lost", transaction="ab-1-2"),
     from_wire(wire.Error(code=wire.REQUEST_IDS_FULL, message="full")),
     *(
         kind("message")
         for kind in PUBLIC
-        if issubclass(kind, KvorumError) and kind not in (Conflict, Compacted)
+        if issubclass(kind, KvorumError) and kind not in (Conflict, Compacted, kvorum.DecodeError)
     ),
 ]
 
