@@ -34,7 +34,7 @@ def _documented(member: griffe.Attribute) -> griffe.Object:
         original = member.package[f"AsyncClient.{member.name}"]
         path, returns = f"AsyncClient.{member.name}", signature.returns
     elif isinstance(value, griffe.ExprCall) and str(value.function) in WRAPPERS:
-        path = str(value.arguments[0])
+        path = re.sub(r"\[.*?\]", "", str(value.arguments[0]))  # without type arguments
         signature = original = member.package[path]
         if len(value.arguments) > 1 and str(value.function) != "acquiring":
             returns = value.arguments[1]  # the blocking class that wraps the result
