@@ -14,9 +14,8 @@ NAME = f"{socket.gethostname()}:{os.getpid()}"
 
 @asynccontextmanager
 async def lifespan(app):
-    endpoints = os.environ.get("KVORUM_ENDPOINTS", "127.0.0.1:7400")
     async with (
-        AsyncClient(endpoints, namespace=os.environ.get("KVORUM_NAMESPACE")) as kv,
+        AsyncClient(namespace=os.environ.get("KVORUM_NAMESPACE")) as kv,
         kv.typed(JSON).view(key="config") as config,  # a local copy that stays up to date
         kv.party("web").join(NAME),  # listed until this process stops or crashes
         asyncio.TaskGroup() as tasks,
