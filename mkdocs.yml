@@ -55,6 +55,7 @@ nav:
       - guide/testing.md
       - guide/moving-keys.md
       - guide/observability.md
+      - guide/http.md
       - guide/other-languages.md
       - guide/from-etcd.md
   - Operations:

@@ -229,7 +229,7 @@ class Config:
     client_connections_max: int = _option(
         1024,
         "Maximum client streams on one node, counted after the handshake, and separately the "
-        "maximum gRPC Scan calls, etcd JSON watches and other etcd JSON calls.",
+        "maximum gRPC Scan calls, watches over HTTP and other HTTP API calls.",
         1,
     )
     user_connections_max: int = _option(

@@ -1,6 +1,8 @@
 """Access control on every entry point: each row of the table in ``transport/call_guard.py``."""
 
 import asyncio
+import base64
+import http.client
 import json
 import re
 import urllib.error
@@ -134,12 +136,12 @@ def test_every_row_of_the_access_table_is_covered() -> None:
         f"{name}/*" for name in ("Store", health_service.SERVICE, *reflection_service.SERVICES)
     }
     etcd_rows = {row for row in REQUIREMENTS if row.partition("/")[0].count("pb.")}
-    assert set(REQUIREMENTS) == {*REQUESTS, *services, *PATHS, *etcd_rows}
+    assert set(REQUIREMENTS) == {*REQUESTS, *services, *PATHS, *REST_PATHS, *etcd_rows}
 
 
 # --- HTTP ---
 
-PATHS = ("/livez", "/readyz", "/metrics", "/api/cluster", "/api/keys", "/")
+PATHS = ("/livez", "/readyz", "/metrics", "/api/cluster", "/api/keys", "/v1/openapi.json", "/")
 
 
 def fetch(
@@ -188,9 +190,68 @@ def test_dashboard_login_sets_a_secure_same_origin_cookie(guarded: GuardedCluste
     assert fetch(guarded, "/api/cluster", Cookie=shown, Host="evil.example")[0] == 403
 
 
-def test_metrics_accept_basic_auth(guarded: GuardedCluster) -> None:
-    import base64
+REST_PATHS = {
+    "/v1/kv": "/v1/kv?prefix=",
+    "/v1/kv/*": "/v1/kv/ready",
+    "/v1/watch": "/v1/watch?key=ready&last_event_id=1:1:0",
+}
+"""A sample URL for each row of the REST API."""
 
+
+def rest_request(
+    guarded: GuardedCluster, method: str, target: str, headers: dict[str, str]
+) -> http.client.HTTPResponse:
+    """Send a request to the REST API, and return the response without reading its body."""
+    connection = http.client.HTTPSConnection(guarded.nodes[0].address, context=guarded.tls.client())
+    connection.request(method, target, headers={**headers, "Connection": "close"})
+    return connection.getresponse()
+
+
+def rest_status(guarded: GuardedCluster, method: str, target: str, **headers: str) -> int:
+    with rest_request(guarded, method, target, headers) as response:
+        return response.status
+
+
+def basic(user: str, password: str = PASSWORD) -> str:
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
+@pytest.mark.parametrize("path", REST_PATHS)
+def test_each_rest_path_requires_a_user_who_may_read(
+    path: str, guarded: GuardedCluster, tokens: dict[str, str]
+) -> None:
+    statuses = [
+        rest_status(guarded, "GET", REST_PATHS[path], Authorization=f"Bearer {tokens[user]}")
+        for user in ("", "nothing", "root")
+    ]
+    assert (REQUIREMENTS[path], statuses) == (None, [401, 403, 200])
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_rest_write_requires_permission_and_ignores_the_cookie(
+    method: str, guarded: GuardedCluster, tokens: dict[str, str]
+) -> None:
+    target, cookie = "/v1/kv/team/rest", f"kvorum-token={tokens['root']}"
+    assert rest_status(guarded, "PUT", target, Authorization=basic("team")) == 204
+    assert rest_status(guarded, method, target, Cookie=cookie) == 401
+    assert rest_status(guarded, method, target, Authorization=basic("team", "wrong")) == 401
+    assert rest_status(guarded, method, "/v1/kv/ready", Authorization=basic("team")) == 403
+    assert rest_status(guarded, "GET", target, Cookie=cookie) == 200
+    assert rest_status(guarded, method, target, Authorization=basic("team")) == 204
+
+
+async def test_rest_watch_ends_when_its_user_is_removed(guarded: GuardedCluster) -> None:
+    async with guarded.client() as kv:
+        await kv.add_user("watcher", password=PASSWORD, roles=["team"])
+        headers = {"Authorization": basic("watcher")}
+        with rest_request(guarded, "GET", "/v1/watch?prefix=team/", headers) as response:
+            assert response.readline() == b"event: progress\n"
+            await kv.remove_user("watcher")
+            last_event = response.read().split(b"\n\n")[-2]
+    assert re.match(rb"event: error\n.*(UNAUTHENTICATED|PERMISSION_DENIED)", last_event)
+
+
+def test_metrics_accept_basic_auth(guarded: GuardedCluster) -> None:
     given = base64.b64encode(f"status:{PASSWORD}".encode()).decode()
     status, text, _ = fetch(guarded, "/metrics", Authorization=f"Basic {given}")
     assert status == 200

@@ -1,6 +1,5 @@
 """Collects the services of etcd's API, and connects them to the node's gRPC server."""
 
-import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -10,7 +9,6 @@ from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
-from kvorum_proto.command_pb2 import Error
 from kvorum_server.clients.logins import Logins
 from kvorum_server.etcd.auth import AuthService
 from kvorum_server.etcd.cluster import ClusterService
@@ -36,6 +34,7 @@ from kvorum_server.etcd.wait_queues import WaitQueues
 from kvorum_server.etcd.watch import WatchService
 from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.gateway import Gateway, LocalNode
+from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallHandler
@@ -154,23 +153,13 @@ class EtcdApi:
         self, name: str, method: EtcdMethod, context: Context
     ) -> Failure | None:
         """Serve a call until it ends, the node stops or the caller's credentials become invalid."""
-        caller, failure = context.exchange.caller, None
+        caller, identity = context.exchange.caller, context.requester.identity
         try:
-            async with asyncio.timeout(None) as scope:
-
-                def interrupt(error: Error | None) -> None:
-                    nonlocal failure
-                    if failure is None:
-                        failure = STOPPED if error is None else failure_of_rejection(error, caller)
-                        scope.reschedule(0)
-
-                identity = context.requester.identity
-                with self._gateway.streams.hold(name, caller, identity, interrupt, is_endless=True):
-                    await method.serve(context)
-        except TimeoutError:
-            if not scope.expired():
-                raise
-        return failure
+            serve = partial(method.serve, context)
+            await self._gateway.streams.run_endless(name, caller, identity, serve)
+        except Interrupted as ending:
+            return STOPPED if ending.error is None else failure_of_rejection(ending.error, caller)
+        return None
 
     def _bind(self, name: str, caller: RemoteCaller) -> OpenCall:
         requester = self._gateway.requester(caller)

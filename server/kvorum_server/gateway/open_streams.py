@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeAlias
 
 from kvorum import ClientClosed
@@ -15,6 +15,16 @@ CREDENTIALS_CHECK_SECONDS = 1.0
 
 Interrupt: TypeAlias = Callable[[Error | None], None]
 """Ends a call with an authorization error, or with None because the node is stopping."""
+
+
+class Interrupted(Exception):
+    """The node has ended a running call. ``error`` is the authorization error of its caller, or
+    None if the node is stopping.
+    """
+
+    def __init__(self, error: Error | None) -> None:
+        super().__init__(error)
+        self.error = error
 
 
 class OpenStreams:
@@ -56,6 +66,33 @@ class OpenStreams:
             del self._calls[key][interrupt]
             if not self._calls[key]:
                 del self._calls[key]
+
+    async def run_endless(
+        self,
+        method: str,
+        caller: RemoteCaller,
+        identity: Identity | None,
+        serve: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Await `serve`, a call that may wait indefinitely. Cancel it and raise Interrupted if the
+        node stops or `caller` loses access to `method`.
+        """
+        reasons: list[Error | None] = []
+        try:
+            async with asyncio.timeout(None) as scope:
+
+                def interrupt(error: Error | None) -> None:
+                    if not reasons:
+                        reasons.append(error)
+                        scope.reschedule(0)
+
+                with self.hold(method, caller, identity, interrupt, is_endless=True):
+                    await serve()
+        except TimeoutError:
+            if not scope.expired():
+                raise
+        if reasons:
+            raise Interrupted(reasons[0])
 
     def begin_shutdown(self) -> None:
         """End the calls that run indefinitely, such as watches, so that their clients resume on

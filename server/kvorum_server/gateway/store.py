@@ -19,7 +19,7 @@ from kvorum_server.gateway.direct_calls import Requester
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import DEFAULT_SECONDS, cluster_timeout, parse
 from kvorum_server.gateway.subscription import EventEncoder, Subscription, has_current_replica
-from kvorum_server.gateway.watch_call import WatchCall, encode_changes
+from kvorum_server.gateway.watch_call import GrpcOutput, WatchCall, encode_changes
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.http2.task_call import TaskCall
 
@@ -124,7 +124,7 @@ class Streams:
                 identity=requester.identity,
                 caller=client.caller,
             )
-            await WatchCall(context, subscribe).run(
+            await WatchCall(GrpcOutput(context), subscribe).run(
                 self._progress_seconds, self._silence_seconds_max, self._is_current
             )
 

@@ -1,13 +1,14 @@
-"""Serves ``kvorum.v1.Store/Watch`` from a subscription."""
+"""Serves a watch from a subscription, for ``kvorum.v1.Store/Watch`` and the REST API."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
+from typing import Protocol
 
 from kvorum import KvorumError
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import WatchEvent
-from kvorum_server.gateway.subscription import EventBatch, Subscriber, Subscription
+from kvorum_server.gateway.subscription import EventBatch, Position, Subscriber, Subscription
 from kvorum_server.transport.http2.task_call import TaskCall
 
 
@@ -34,14 +35,59 @@ def _encode_resume(group: int, revision: int) -> bytes:
     return api.Changes(resume={group: revision}).SerializeToString()
 
 
-class WatchCall:
-    """Sends the events of a subscription to the client of a gRPC watch call. Events are normally
-    sent from callbacks; the call's task takes over only when sending must wait.
-    """
+class WatchOutput(Protocol):
+    """The response stream to which a watch sends its events."""
 
-    def __init__(self, context: TaskCall, subscribe: Callable[[Subscriber], Subscription]) -> None:
+    def can_send(self, size: int) -> bool:
+        """Return whether `size` bytes of events may be sent now."""
+        ...
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until `size` bytes of events may be sent."""
+        ...
+
+    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+        """Send a `batch` of watch events, or a progress notification if `batch` is None. A client
+        that has received it would resume the watch at `positions`.
+        """
+        ...
+
+
+class GrpcOutput:
+    """Sends the events of a watch as the ``Changes`` messages of a gRPC call."""
+
+    def __init__(self, context: TaskCall) -> None:
         self._context = context
         self._call = context.call
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the gRPC call may send `size` bytes now."""
+        return self._call.can_send(size)
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until the gRPC call may send `size` bytes."""
+        await self._context.wait_for_capacity(size)
+
+    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+        """Send one message with the events in `batch`, if any, and the `positions` at which the
+        client would resume the watch.
+        """
+        resume = b"".join([_encode_resume(one.group, one.revision) for one in positions])
+        if batch is None:
+            self._call.send(resume)
+        else:
+            self._call.send(batch.encoded, resume)
+
+
+class WatchCall:
+    """Sends the events of a subscription to the client of a watch call. Events are normally sent
+    from callbacks; the call's task takes over only when sending must wait.
+    """
+
+    def __init__(
+        self, output: WatchOutput, subscribe: Callable[[Subscriber], Subscription]
+    ) -> None:
+        self._output = output
         self._subscription = subscribe(self)
         self._detached: asyncio.Future[int | KvorumError]
         """Receives the size of the batch that did not fit, or the error that ends the watch."""
@@ -56,7 +102,7 @@ class WatchCall:
         `is_current` returns whether this node has a current replica of a partition. Raise the
         KvorumError that ends the watch.
         """
-        self._call.send(self._resume())
+        self._output.send(None, self._subscription.positions)
         while True:
             self._detached = asyncio.get_running_loop().create_future()
             self._subscription.attach()
@@ -73,22 +119,18 @@ class WatchCall:
             if isinstance(reason, KvorumError):
                 raise reason
             self._is_quiet = False
-            await self._context.wait_for_capacity(reason)
+            await self._output.wait_for_capacity(reason)
 
     def _send_progress_if_quiet(self) -> None:
-        if self._is_quiet and self._call.can_send(0):
-            self._call.send(self._resume())
+        if self._is_quiet and self._output.can_send(0):
+            self._output.send(None, self._subscription.positions)
         self._is_quiet = True
-
-    def _resume(self) -> bytes:
-        positions = self._subscription.positions
-        return b"".join([_encode_resume(one.group, one.revision) for one in positions])
 
     def can_accept(self, size: int) -> bool:
         """Return whether the call can send `size` bytes of events now. If not, wake the call's
         task.
         """
-        if self._call.can_send(size):
+        if self._output.can_send(size):
             return True
         self._detached.set_result(size)
         return False
@@ -96,7 +138,7 @@ class WatchCall:
     def deliver(self, batch: EventBatch) -> None:
         """Send a `batch` of watch events to the client, with the position at which to resume."""
         self._is_quiet = False
-        self._call.send(batch.encoded, self._resume())
+        self._output.send(batch, self._subscription.positions)
 
     def failed(self, error: KvorumError) -> None:
         """Pass the `error` that has ended the subscription to the call's task."""

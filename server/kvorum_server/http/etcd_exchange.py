@@ -2,8 +2,7 @@
 
 import asyncio
 import json
-from collections import deque
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
@@ -19,35 +18,19 @@ from kvorum_server.etcd.json_messages import (
     invalid_json,
     parse_request,
 )
-from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
+from kvorum_server.http.api_calls import (
+    HTTP_STATUSES,
+    PART_BYTES,
+    TRANSFER_SECONDS,
+    HttpExchange,
+    SharedBuffers,
+)
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
 HEADERS: Final = {"Content-Type": "application/json", "X-Content-Type-Options": "nosniff"}
-PART_BYTES: Final = 64 << 10
-"""How much is read or encoded at a time, and how much a stream may queue before it must wait."""
-TRANSFER_SECONDS: Final = 30.0
-"""The time for a client to send a request, or to read a part of the response to a finished call."""
-STALL_SECONDS: Final = 5.0
-"""While memory is scarce, a client that takes this long to read one message is disconnected."""
 QUICK_MESSAGE_BYTES: Final = 512
 """A message of at most this size is encoded without waiting for other calls."""
-
-HTTP_STATUSES: Final[Mapping[Status, HTTPStatus]] = {
-    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
-    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
-    Status.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
-    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
-    Status.ALREADY_EXISTS: HTTPStatus.CONFLICT,
-    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
-    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
-    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
-    Status.ABORTED: HTTPStatus.CONFLICT,
-    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
-    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
-    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
-    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
-}
 
 
 def json_response(document: object, status: int = HTTPStatus.OK) -> web.Response:
@@ -102,52 +85,10 @@ class Signature:
     request_bytes_max: int
 
 
-class SharedBuffers:
-    """Limits the memory and the encoding work of all etcd API calls that a node serves as JSON.
-
-    Above a quarter of `bytes_max`, large streamed messages wait, because encoding them needs more
-    memory. Above `bytes_max`, calls are aborted.
-    """
-
-    def __init__(self, bytes_max: int) -> None:
-        self.budget = RequestBudget(bytes_max)
-        self.has_capacity = asyncio.Event()
-        self.has_capacity.set()
-        self._encoding = asyncio.Lock()
-
-    def resize(self, call: "JsonExchange", old_bytes: int, new_bytes: int) -> None:
-        """Record that `call` now buffers `new_bytes` instead of `old_bytes`. If the memory limit is
-        exceeded, abort this call or a slower one.
-        """
-        if new_bytes < old_bytes:
-            self.budget.release(call, old_bytes)
-            old_bytes = 0
-        if new_bytes > old_bytes:
-            self.budget.grow(call, new_bytes - old_bytes, asyncio.get_running_loop().time())
-        if self.budget.used_bytes > self.budget.bytes_max // 4:
-            self.has_capacity.clear()
-        else:
-            self.has_capacity.set()
-
-    async def next_part(self, texts: Iterator[str]) -> bytes:
-        """Return at least PART_BYTES from the lazy JSON encoder `texts`, or less at its end.
-
-        Only one call encodes in each event loop iteration, so that many cannot stall the node.
-        """
-        async with self._encoding:
-            part = bytearray()
-            while len(part) < PART_BYTES and (text := next(texts, None)) is not None:
-                part += text.encode()
-            await asyncio.sleep(0)
-        return bytes(part)
-
-
-class JsonExchange:
+class JsonExchange(HttpExchange):
     """Reads the JSON requests and writes the JSON responses of one etcd API call over HTTP.
 
-    It implements ``Exchange``. Its buffers count against the memory limit of `buffers`.
-
-    Create it in the request's handler, and call :meth:`close` before the handler returns.
+    It implements ``Exchange``.
     """
 
     def __init__(
@@ -157,21 +98,11 @@ class JsonExchange:
         caller: RemoteCaller,
         buffers: SharedBuffers,
     ) -> None:
+        super().__init__(request, buffers, HEADERS)
         self.caller = caller
-        self._request = request
         self._signature = signature
-        self._buffers = buffers
         self._splitter = ObjectSplitter(signature.request_bytes_max)
         self._has_read = False
-        self._response = web.StreamResponse(headers=HEADERS)
-        self._unsent: deque[bytes] = deque()
-        self._unsent_bytes = 0
-        self._held_bytes = 0
-        self._is_closed = False
-        self._writer: asyncio.Task[None] | None = None
-        """The task that sends the messages of a response stream, while there are any."""
-        self._has_drained = asyncio.Event()
-        self._stall_timer: asyncio.TimerHandle
 
     # --- Request ---
 
@@ -211,8 +142,8 @@ class JsonExchange:
             if not data:
                 break
             self._splitter.feed(data)
-            self._account()
-        self._account()
+            self._set_received(self._splitter.buffered_bytes)
+        self._set_received(self._splitter.buffered_bytes)
         return text
 
     def time_remaining(self) -> float | None:
@@ -223,34 +154,17 @@ class JsonExchange:
 
     def post(self, message: bytes, /) -> None:
         """Queue the protobuf response `message`. It is converted to JSON when it is sent."""
-        if self._is_closed:
-            return
-        self._unsent.append(message)
-        self._add_unsent(len(message))
-        if self._signature.has_response_stream and self._writer is None:
-            self._writer = asyncio.create_task(self._write_stream())
-
-    def can_send(self, size: int) -> bool:
-        """Return whether the call and the node have capacity for a response of `size` bytes."""
-        has_memory = size <= SMALL_REPLY_BYTES or self._buffers.has_capacity.is_set()
-        return has_memory and self._unsent_bytes <= PART_BYTES and not self._is_closed
-
-    async def wait_for_capacity(self, size: int) -> None:
-        """Wait until a response message of `size` bytes may be queued."""
-        while not self.can_send(size):
-            if self.can_send(0):
-                await self._buffers.has_capacity.wait()
-            else:
-                self._has_drained.clear()
-                await self._has_drained.wait()
+        if self._signature.has_response_stream:
+            super().post(message)
+        else:
+            self._queue(message)
 
     async def finish(self, failure: Failure | None) -> web.StreamResponse:
         """Complete the HTTP response: send the queued messages, followed by the error `failure` if
         there is one. Return the response object for aiohttp.
         """
         try:
-            if self._writer is not None:
-                await asyncio.wait_for(self._writer, TRANSFER_SECONDS)
+            await self._flush()
             if failure is not None and not self._response.prepared:
                 is_stream = self._signature.has_response_stream
                 return error_response(failure, self._request, is_stream=is_stream)
@@ -269,16 +183,7 @@ class JsonExchange:
             await self._write_promptly(part)
         return self._response
 
-    async def _write_stream(self) -> None:
-        try:
-            while self._unsent:
-                await self._write_line(self._unsent.popleft())
-        except ConnectionError:
-            self.evict()
-        finally:
-            self._writer = None
-
-    async def _write_line(self, message: bytes) -> None:
+    async def _write_message(self, message: bytes) -> None:
         """Send the protobuf response `message` as one line of JSON in one HTTP chunk, because
         clients such as etcd3gw parse each chunk separately.
         """
@@ -302,55 +207,3 @@ class JsonExchange:
         while len(part := await self._buffers.next_part(texts)) >= PART_BYTES:
             yield part
         yield part
-
-    async def _write_promptly(self, data: bytes) -> None:
-        async with asyncio.timeout(TRANSFER_SECONDS):
-            await self._write(data)
-
-    async def _write(self, data: bytes | bytearray) -> None:
-        await self._response.prepare(self._request)
-        self._start_stall_timer()
-        try:
-            await self._response.write(data)
-        finally:
-            self._stall_timer.cancel()
-
-    def _start_stall_timer(self) -> None:
-        self._stall_timer = asyncio.get_running_loop().call_later(STALL_SECONDS, self._stalled)
-
-    def _stalled(self) -> None:
-        if self._buffers.has_capacity.is_set():
-            self._start_stall_timer()
-        else:
-            self.evict()
-
-    # --- Memory ---
-
-    def _add_unsent(self, size: int) -> None:
-        self._unsent_bytes += size
-        if self.can_send(0):
-            self._has_drained.set()
-        self._account()
-
-    def _account(self) -> None:
-        size = 0 if self._is_closed else self._splitter.buffered_bytes + self._unsent_bytes
-        held, self._held_bytes = self._held_bytes, size
-        self._buffers.resize(self, held, size)
-
-    def evict(self) -> None:
-        """Abort this call's HTTP connection to free its memory. This cancels the request's
-        handler.
-        """
-        self.close()
-        if self._request.transport is not None:
-            self._request.transport.abort()
-
-    def close(self) -> None:
-        """Stop sending this call's HTTP response, and stop counting its buffers against the node's
-        memory limit. Idempotent.
-        """
-        self._is_closed = True
-        self._unsent.clear()
-        if self._writer is not None:
-            self._writer.cancel()
-        self._account()

@@ -1,7 +1,7 @@
 """etcd's JSON gateway: its API as ``POST /v3/...``, and ``/version`` and ``/health``."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -20,10 +20,9 @@ from kvorum_server.etcd.errors import (
     kvorum_failure,
 )
 from kvorum_server.etcd.keyspace import ETCD_VERSION
-from kvorum_server.gateway.limits import StreamLimit
+from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.etcd_exchange import (
     JsonExchange,
-    SharedBuffers,
     Signature,
     error_response,
     json_response,
@@ -32,7 +31,6 @@ from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.probes import Check
 from kvorum_server.http.requests import connection_of
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
-from kvorum_server.transport.http2.plain_call import PlainCall
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import Status
 
@@ -107,6 +105,7 @@ class JsonGateway:
         api: EtcdApi,
         config: Config,
         *,
+        calls: ApiCalls,
         guard: CallGuard,
         checks: Callable[[], Sequence[Check]],
         hosts: Callable[[], Iterable[str]],
@@ -116,17 +115,7 @@ class JsonGateway:
         self._guard = guard
         self._checks = checks
         self._hosts = hosts
-        self._buffers = SharedBuffers(config.replies_bytes_max // 2 + 4 * config.value_bytes_max)
-        limit = partial(
-            StreamLimit,
-            node=("client_connections_max", config.client_connections_max),
-            user=("user_connections_max", config.user_connections_max),
-        )
-        # The limits are separate, so that watches cannot keep out writes and lease renewals.
-        self._waiting_calls, self._other_calls = limit("JSON watches"), limit("JSON calls")
-        self.running = 0
-        """The number of calls in progress that do not count against the HTTP connection limit."""
-        self._is_stopping = False
+        self._calls = calls
 
     def routes(self) -> list[web.RouteDef]:
         """Return the gateway's routes."""
@@ -137,10 +126,6 @@ class JsonGateway:
             if name in self._api.methods
         ]
         return [web.get("/version", self._version), web.get("/health", self._health), *calls]
-
-    def begin_shutdown(self) -> None:
-        """Reject new calls with an error that makes clients try another node."""
-        self._is_stopping = True
 
     def _signature(self, name: str) -> Signature:
         method, config = descriptor_of(name), self._config
@@ -173,7 +158,7 @@ class JsonGateway:
     ) -> web.StreamResponse:
         try:
             caller = self._authorize(name, request)
-            exchange = JsonExchange(request, signature, caller, self._buffers)
+            exchange = JsonExchange(request, signature, caller, self._calls.buffers)
             with self._admit(name, caller, request), contextlib.closing(exchange):
                 return await exchange.finish(await self._api.serve(name, exchange))
         except (EtcdError, Busy) as error:
@@ -184,7 +169,7 @@ class JsonGateway:
     def _authorize(self, name: str, request: web.Request) -> RemoteCaller:
         """Return the caller of `request`. Raise EtcdError if it may not call the method `name`."""
         connection, headers = connection_of(request), request.headers
-        if connection is None or self._is_stopping:
+        if connection is None or self._calls.is_stopping:
             raise EtcdError(STOPPED)
         # Browsers send Origin with every POST. Other clients may use any host name.
         if "Origin" in headers:
@@ -201,24 +186,15 @@ class JsonGateway:
         connection.served(name)
         return caller
 
-    @contextlib.contextmanager
-    def _admit(self, name: str, caller: RemoteCaller, request: web.Request) -> Iterator[None]:
-        """Count an etcd JSON call against the limit on concurrent calls during the ``with`` block.
-        Raise Busy if the limit is reached.
-
-        This limit is separate from the HTTP server's, so that health probes and the dashboard are
-        still served.
+    def _admit(
+        self, name: str, caller: RemoteCaller, request: web.Request
+    ) -> contextlib.AbstractContextManager[None]:
+        """Return a context manager that counts a call of the method `name` against the limit on
+        concurrent calls, and raises Busy if the limit is reached.
         """
         if requirement_of(name) is NoLogin.PUBLIC:
-            yield  # callers without credentials must not use up the limits of users
-            return
+            # Callers without credentials must not use up the limits of users.
+            return contextlib.nullcontext()
         is_waiting = self._api.methods[name].is_endless and name != KEEP_ALIVE
-        limit = self._waiting_calls if is_waiting else self._other_calls
-        with limit.hold(caller.address, self._guard.identity(caller)):
-            if isinstance(request.transport, PlainCall):
-                request.transport.leave_queue()
-            self.running += 1
-            try:
-                yield
-            finally:
-                self.running -= 1
+        identity = self._guard.identity(caller)
+        return self._calls.admit(request, caller.address, identity, is_waiting=is_waiting)

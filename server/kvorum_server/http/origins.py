@@ -1,4 +1,4 @@
-"""Protects the dashboard and etcd's JSON gateway against cross-site requests and DNS rebinding.
+"""Protects the dashboard and the HTTP APIs against cross-site requests and DNS rebinding.
 
 A browser sends the user's cookie and can reach the user's private network, so requests from other
 origins are rejected. Unknown host names are rejected too, because an attacker could point a name at

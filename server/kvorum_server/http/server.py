@@ -11,9 +11,11 @@ from aiohttp.typedefs import Handler
 from kvorum_proto.command_pb2 import UNAUTHENTICATED
 from kvorum_server.clients.logins import LoginRejected, Logins
 from kvorum_server.http.answers import raise_http_error
-from kvorum_server.http.etcd_gateway import PREFIXES, JsonGateway
+from kvorum_server.http.api_calls import ApiCalls
+from kvorum_server.http.etcd_gateway import PREFIXES as ETCD_PREFIXES
 from kvorum_server.http.probes import Check, report
 from kvorum_server.http.requests import caller_of, connection_of, password_in, remember_caller
+from kvorum_server.http.rest.api import PREFIXES as REST_PREFIXES
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
@@ -26,8 +28,14 @@ CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
 """The HTTP connection limit per port, which leaves file descriptors for the log and the state.
 
 Probes count as unauthenticated connections, so they can be evicted. Connections with a running call
-of etcd's JSON gateway have their own limits.
+of the REST API or etcd's JSON gateway have their own limits.
 """
+
+API_PREFIXES = (*ETCD_PREFIXES, *REST_PREFIXES)
+"""The paths whose handlers authorize requests themselves, because their errors differ."""
+
+LINE_BYTES_MAX = 8190
+"""The limit on a request line, not counting the keys in its URL."""
 
 NO_ADDRESS = ("0.0.0.0", 0)
 """The placeholder address of a client that has already disconnected."""
@@ -86,8 +94,9 @@ class HttpServer:
     """Serves HTTP from :meth:`start` until :meth:`close`.
 
     ``checks`` returns the readiness checks. ``metrics`` returns the metrics page and its media type
-    for an ``Accept`` header. ``pages`` and ``etcd`` provide additional routes for the main port.
-    ``authorize`` authorizes access to a path, and ``logins`` verifies Basic authentication.
+    for an ``Accept`` header. ``pages`` are additional routes for the main port, and ``calls``
+    counts the API calls among their requests. ``authorize`` authorizes access to a path, and
+    ``logins`` verifies Basic authentication.
     """
 
     def __init__(
@@ -96,7 +105,8 @@ class HttpServer:
         checks: Callable[[], Sequence[Check]],
         metrics: Callable[[str], tuple[bytes, str]],
         pages: Sequence[web.RouteDef] = (),
-        etcd: JsonGateway | None = None,
+        calls: ApiCalls | None = None,
+        key_bytes_max: int = 0,
         log: OperatorLog,
         authorize: Authorize,
         logins: Logins,
@@ -106,7 +116,9 @@ class HttpServer:
         self._checks = checks
         self._metrics = metrics
         self._pages = pages
-        self._etcd = etcd
+        self._calls = calls
+        # The URL of a listing has up to two keys, and percent-encoding triples their size.
+        self._line_bytes_max = LINE_BYTES_MAX + 6 * key_bytes_max
         self._log = log
         self._runners: list[web.AppRunner] = []
         self._main_protocol: Callable[[], asyncio.Protocol]
@@ -118,7 +130,7 @@ class HttpServer:
 
         Raise StorageError if the address cannot be bound.
         """
-        self._main_protocol = await self._run([*self._probes(), *self._pages], self._etcd)
+        self._main_protocol = await self._run([*self._probes(), *self._pages], self._calls)
         if not probe_address:
             return
         probe_protocol = await self._run(self._probes())
@@ -139,14 +151,14 @@ class HttpServer:
         return self._main_protocol()
 
     def begin_shutdown(self) -> None:
-        """Reject new calls of etcd's JSON gateway. Running calls continue."""
-        if self._etcd is not None:
-            self._etcd.begin_shutdown()
+        """Reject new API calls. Running calls continue."""
+        if self._calls is not None:
+            self._calls.is_stopping = True
 
     @property
     def is_drained(self) -> bool:
-        """Whether all calls of etcd's JSON gateway have ended."""
-        return self._etcd is None or not self._etcd.running
+        """Whether all API calls have ended."""
+        return self._calls is None or not self._calls.running
 
     async def close(self) -> None:
         """Close all connections."""
@@ -156,17 +168,18 @@ class HttpServer:
             await runner.cleanup()
 
     async def _run(
-        self, routes: Sequence[web.RouteDef], etcd: JsonGateway | None = None
+        self, routes: Sequence[web.RouteDef], calls: ApiCalls | None = None
     ) -> Callable[[], asyncio.Protocol]:
-        """Start an aiohttp application that serves `routes` and `etcd`, and return its asyncio
-        protocol factory. Connections beyond CONNECTIONS_MAX are rejected with status 503.
+        """Start an aiohttp application that serves `routes`, and return its asyncio protocol
+        factory. Connections beyond CONNECTIONS_MAX are rejected with status 503, not counting those
+        with a running call in `calls`.
         """
         application = web.Application(middlewares=[self._guard])
-        application.add_routes(routes if etcd is None else [*routes, *etcd.routes()])
+        application.add_routes(routes)
 
         def connections() -> int:
             assert runner.server is not None
-            return len(runner.server.connections) - (0 if etcd is None else etcd.running)
+            return len(runner.server.connections) - (0 if calls is None else calls.running)
 
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:
             # Idle keep-alive connections must not use up the slots that probes need.
@@ -179,6 +192,7 @@ class HttpServer:
             application,
             access_log=None,
             logger=_silent,
+            max_line_size=self._line_bytes_max,
             keepalive_timeout=IDLE_SECONDS,
             shutdown_timeout=CLOSE_SECONDS,
             handler_cancellation=True,  # a watch must end when its client disconnects
@@ -192,8 +206,8 @@ class HttpServer:
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Authorize the request. Log an unexpected handler error and return status 500."""
-        # etcd's JSON gateway authorizes each call under the name of its gRPC method.
-        if request.match_info.http_exception is not None or not request.path.startswith(PREFIXES):
+        is_routed = request.match_info.http_exception is None
+        if not (is_routed and request.path.startswith(API_PREFIXES)):
             await self._authorize(request)
         try:
             return await handler(request)

@@ -39,10 +39,12 @@ from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.origin import parse_origin
 from kvorum_server.http.activity import ActivityLog
+from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.dashboard import Dashboard
 from kvorum_server.http.etcd_gateway import JsonGateway
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
+from kvorum_server.http.rest.api import RestApi
 from kvorum_server.http.server import HttpServer
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -289,11 +291,19 @@ class Node:
         self._health = Health(self.core.manager, lambda: bool(self.core.member.joins))
         checks = self._health.checks
         dashboard = Dashboard(self.gateway.client, guard=guard, logins=logins, hosts=self._hosts)
+        calls = ApiCalls(self.config)
+        etcd = JsonGateway(
+            self.etcd, self.config, calls=calls, guard=guard, checks=checks, hosts=self._hosts
+        )
+        rest = RestApi(
+            self.core, self.gateway, calls=calls, guard=guard, logins=logins, hosts=self._hosts
+        )
         return HttpServer(
             checks=checks,
             metrics=Metrics(self._instruments, lambda: node_status(self), checks).page,
-            pages=dashboard.routes(),
-            etcd=JsonGateway(self.etcd, self.config, guard=guard, checks=checks, hosts=self._hosts),
+            pages=[*dashboard.routes(), *etcd.routes(), *rest.routes()],
+            calls=calls,
+            key_bytes_max=self.config.key_bytes_max,
             log=self._log,
             authorize=guard.authorize,
             logins=logins,

@@ -61,13 +61,17 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/metrics": "status",
     "/api/cluster": "status",
     "/api/keys": ANY_USER,
+    "/v1/kv": ANY_USER,
+    "/v1/kv/*": ANY_USER,
+    "/v1/watch": ANY_USER,
+    "/v1/openapi.json": NoLogin.PUBLIC,
     "/": NoLogin.PUBLIC,
 }
 """The requirement of each method or HTTP path.
 
-``*`` matches all methods of a service. ``/`` matches the dashboard's login and static files, which
-contain no cluster data. Reflection is open because it exposes only the public schema, and grpcurl
-calls it before logging in.
+``*`` matches all methods of a service, or all keys. ``/`` matches the dashboard's login and static
+files, which contain no cluster data. Reflection is open because it exposes only the public schema,
+and grpcurl calls it before logging in.
 """
 
 
@@ -101,7 +105,7 @@ def requirement_of(method: str) -> Capability | NoLogin | None:
     """Return the access that a caller needs for `method`, an RPC method name or an HTTP path."""
     if method in REQUIREMENTS:
         return REQUIREMENTS[method]
-    if method.startswith("/") and not method.startswith("/api/"):
+    if method.startswith("/") and not method.startswith(("/api/", "/v1/")):
         return REQUIREMENTS["/"]
     service = method.rpartition("/")[0]
     return REQUIREMENTS.get(f"{service}/*", ANY_USER)

@@ -10,7 +10,7 @@ import aiohttp
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd import errors
-from kvorum_server.http import etcd_exchange, server
+from kvorum_server.http import api_calls, etcd_exchange, server
 from kvorum_server.http.etcd_gateway import PATHS
 from kvorum_server.node.shutdown import hand_over
 from kvorum_server.transport.http2 import plain_call
@@ -50,13 +50,13 @@ def start_over_http2(client, path, document):
     return response
 
 
-def gateway_of(served):
-    return served.node._server._http._etcd
+def calls_of(served):
+    return served.node._server._http._calls
 
 
 async def until_running(served, count):
     async def is_reached():
-        return gateway_of(served).running == count
+        return calls_of(served).running == count
 
     await eventually(is_reached, f"{count} calls are running")
 
@@ -87,7 +87,7 @@ async def test_largest_value_is_stored_and_a_larger_body_is_rejected(tmp_path):
         for larger in ("AAAA" * 8 + value, "AAAA" * size):
             status, body = await post(http, "kv/put", {**PUT, "value": larger})
             assert (status, body["error"]) == (400, errors.REQUEST_TOO_LARGE.message)
-        assert gateway_of(served)._buffers.budget.used_bytes == 0
+        assert calls_of(served).buffers.budget.used_bytes == 0
 
 
 async def test_malformed_body_is_rejected_without_effect(tmp_path, monkeypatch):
@@ -178,7 +178,7 @@ async def test_slow_watcher_over_http2_is_paused_and_misses_nothing(tmp_path):
         for _ in range(50):
             await served.kv.put("a", bytes(100_000))
         unsent = served.node.core.clients.replies.unsent_bytes
-        assert unsent + gateway_of(served)._buffers.budget.used_bytes < 1_000_000
+        assert unsent + calls_of(served).buffers.budget.used_bytes < 1_000_000
         client.grant(watch.stream_id, 1 << 30)
         client.flush()
         await client.wait_until(lambda: b'"version":"50"' in watch.body and watch.body[-1] == 10)
@@ -188,12 +188,12 @@ async def test_slow_watcher_over_http2_is_paused_and_misses_nothing(tmp_path):
 
 
 async def test_stalled_watchers_do_not_keep_large_events_from_others(tmp_path, monkeypatch):
-    monkeypatch.setattr(etcd_exchange, "STALL_SECONDS", 0.05)
+    monkeypatch.setattr(api_calls, "STALL_SECONDS", 0.05)
     async with (
         gateway(tmp_path) as (served, http),
         connected(served.node.config.listen, window=1000) as client,
     ):
-        gateway_of(served)._buffers.budget.bytes_max = 1_000_000
+        calls_of(served).buffers.budget.bytes_max = 1_000_000
         stalled = [start_over_http2(client, "/v3/watch", WATCH) for _ in range(8)]
         await client.wait_until(lambda: all(b"created" in one.body for one in stalled))
         await served.kv.put("a", bytes(90_000))
@@ -206,7 +206,7 @@ async def test_stalled_watchers_do_not_keep_large_events_from_others(tmp_path, m
 
 async def test_unfinished_requests_are_disconnected_at_the_memory_limit(tmp_path):
     async with gateway(tmp_path) as (served, http), contextlib.AsyncExitStack() as stack:
-        budget = gateway_of(served)._buffers.budget
+        budget = calls_of(served).buffers.budget
         budget.bytes_max = 250_000
         host, port = served.node.config.listen.split(":")
         ends = []

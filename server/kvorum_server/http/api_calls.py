@@ -1,0 +1,247 @@
+"""The limits and buffers that the REST API and etcd's JSON gateway share."""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Iterator, Mapping
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.config import Config
+from kvorum_server.gateway.limits import StreamLimit
+from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
+from kvorum_server.transport.http2.plain_call import PlainCall
+from kvorum_server.transport.status import Status
+
+PART_BYTES: Final = 64 << 10
+"""How much is read or encoded at a time, and how much a stream may queue before it must wait."""
+TRANSFER_SECONDS: Final = 30.0
+"""The time for a client to send a request, or to read a part of the response to a finished call."""
+STALL_SECONDS: Final = 5.0
+"""While memory is scarce, a client that takes this long to read one message is disconnected."""
+
+HTTP_STATUSES: Final[Mapping[Status, HTTPStatus]] = {
+    Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
+    Status.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST,
+    Status.DEADLINE_EXCEEDED: HTTPStatus.GATEWAY_TIMEOUT,
+    Status.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    Status.ALREADY_EXISTS: HTTPStatus.CONFLICT,
+    Status.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    Status.RESOURCE_EXHAUSTED: HTTPStatus.TOO_MANY_REQUESTS,
+    Status.FAILED_PRECONDITION: HTTPStatus.PRECONDITION_FAILED,
+    Status.ABORTED: HTTPStatus.CONFLICT,
+    Status.OUT_OF_RANGE: HTTPStatus.BAD_REQUEST,
+    Status.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+    Status.UNAVAILABLE: HTTPStatus.SERVICE_UNAVAILABLE,
+    Status.UNAUTHENTICATED: HTTPStatus.UNAUTHORIZED,
+}
+
+
+class SharedBuffers:
+    """Limits the memory and the encoding work of all API calls that a node serves over HTTP.
+
+    Above a quarter of `bytes_max`, large streamed messages wait, because encoding them needs more
+    memory. Above `bytes_max`, calls are aborted.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self.budget = RequestBudget(bytes_max)
+        self.has_capacity = asyncio.Event()
+        self.has_capacity.set()
+        self._encoding = asyncio.Lock()
+
+    def resize(self, call: "HttpExchange", old_bytes: int, new_bytes: int) -> None:
+        """Record that `call` now buffers `new_bytes` instead of `old_bytes`. If the memory limit is
+        exceeded, abort this call or a slower one.
+        """
+        if new_bytes < old_bytes:
+            self.budget.release(call, old_bytes)
+            old_bytes = 0
+        if new_bytes > old_bytes:
+            self.budget.grow(call, new_bytes - old_bytes, asyncio.get_running_loop().time())
+        if self.budget.used_bytes > self.budget.bytes_max // 4:
+            self.has_capacity.clear()
+        else:
+            self.has_capacity.set()
+
+    async def next_part(self, texts: Iterator[str]) -> bytes:
+        """Return at least PART_BYTES from the lazy JSON encoder `texts`, or less at its end.
+
+        Only one call encodes in each event loop iteration, so that many cannot stall the node.
+        """
+        async with self._encoding:
+            part = bytearray()
+            while len(part) < PART_BYTES and (text := next(texts, None)) is not None:
+                part += text.encode()
+            await asyncio.sleep(0)
+        return bytes(part)
+
+
+class ApiCalls:
+    """Counts a node's API calls over HTTP, and limits their number and their memory.
+
+    These limits are separate from the HTTP server's connection limit, so that health probes and the
+    dashboard are still served.
+    """
+
+    def __init__(self, config: Config) -> None:
+        self.buffers = SharedBuffers(config.replies_bytes_max // 2 + 4 * config.value_bytes_max)
+        limit = partial(
+            StreamLimit,
+            node=("client_connections_max", config.client_connections_max),
+            user=("user_connections_max", config.user_connections_max),
+        )
+        # The limits are separate, so that watches cannot keep out writes and lease renewals.
+        self._waiting_calls, self._other_calls = limit("HTTP watches"), limit("HTTP calls")
+        self.running = 0
+        """The number of calls in progress that do not count against the HTTP connection limit."""
+        self.is_stopping = False
+        """Whether new calls must be rejected because the node is shutting down."""
+
+    @contextlib.contextmanager
+    def admit(
+        self, request: web.Request, address: str, identity: Identity | None, *, is_waiting: bool
+    ) -> Iterator[None]:
+        """Count `request` as a running call of the client at `address` during the ``with`` block.
+        Raise Busy if the node or the user `identity` has too many calls.
+
+        Set `is_waiting` for a call that may wait indefinitely, such as a watch.
+        """
+        limit = self._waiting_calls if is_waiting else self._other_calls
+        with limit.hold(address, identity):
+            if isinstance(request.transport, PlainCall):
+                request.transport.leave_queue()
+            self.running += 1
+            try:
+                yield
+            finally:
+                self.running -= 1
+
+
+class HttpExchange:
+    """Streams the response to one HTTP request, with flow control. Its buffers count against the
+    memory limit of `buffers`.
+
+    Create it in the request's handler, and call :meth:`close` before the handler returns.
+    """
+
+    def __init__(
+        self, request: web.Request, buffers: SharedBuffers, headers: Mapping[str, str]
+    ) -> None:
+        self._request = request
+        self._buffers = buffers
+        self._response = web.StreamResponse(headers=headers)
+        self._unsent: deque[bytes] = deque()
+        self._unsent_bytes = 0
+        self._received_bytes = 0
+        self._held_bytes = 0
+        self._is_closed = False
+        self._writer: asyncio.Task[None] | None = None
+        """The task that sends the messages of a response stream, while there are any."""
+        self._has_drained = asyncio.Event()
+        self._stall_timer: asyncio.TimerHandle
+
+    def post(self, message: bytes, /) -> None:
+        """Queue `message` as the next part of the streaming response, without waiting."""
+        self._queue(message)
+        if self._writer is None and not self._is_closed:
+            self._writer = asyncio.create_task(self._write_stream())
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the call and the node have capacity for a response of `size` bytes."""
+        has_memory = size <= SMALL_REPLY_BYTES or self._buffers.has_capacity.is_set()
+        return has_memory and self._unsent_bytes <= PART_BYTES and not self._is_closed
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until a response message of `size` bytes may be queued."""
+        while not self.can_send(size):
+            if self.can_send(0):
+                await self._buffers.has_capacity.wait()
+            else:
+                self._has_drained.clear()
+                await self._has_drained.wait()
+
+    def _queue(self, message: bytes) -> None:
+        if not self._is_closed:
+            self._unsent.append(message)
+            self._add_unsent(len(message))
+
+    async def _write_message(self, message: bytes) -> None:
+        """Send the queued `message` and release its memory. Subclasses may convert it first."""
+        await self._write(message)
+        self._add_unsent(-len(message))
+
+    async def _write_stream(self) -> None:
+        try:
+            while self._unsent:
+                await self._write_message(self._unsent.popleft())
+        except ConnectionError:
+            self.evict()
+        finally:
+            self._writer = None
+
+    async def _flush(self) -> None:
+        """Wait until the queued messages are sent. Raise TimeoutError if the client is too slow."""
+        if self._writer is not None:
+            await asyncio.wait_for(self._writer, TRANSFER_SECONDS)
+
+    async def _write_promptly(self, data: bytes) -> None:
+        async with asyncio.timeout(TRANSFER_SECONDS):
+            await self._write(data)
+
+    async def _write(self, data: bytes | bytearray) -> None:
+        await self._response.prepare(self._request)
+        self._start_stall_timer()
+        try:
+            await self._response.write(data)
+        finally:
+            self._stall_timer.cancel()
+
+    def _start_stall_timer(self) -> None:
+        self._stall_timer = asyncio.get_running_loop().call_later(STALL_SECONDS, self._stalled)
+
+    def _stalled(self) -> None:
+        if self._buffers.has_capacity.is_set():
+            self._start_stall_timer()
+        else:
+            self.evict()
+
+    # --- Memory ---
+
+    def _add_unsent(self, size: int) -> None:
+        self._unsent_bytes += size
+        if self.can_send(0):
+            self._has_drained.set()
+        self._account()
+
+    def _set_received(self, size: int) -> None:
+        """Record that `size` bytes of the request body are in memory."""
+        self._received_bytes = size
+        self._account()
+
+    def _account(self) -> None:
+        size = 0 if self._is_closed else self._received_bytes + self._unsent_bytes
+        held, self._held_bytes = self._held_bytes, size
+        self._buffers.resize(self, held, size)
+
+    def evict(self) -> None:
+        """Abort this call's HTTP connection to free its memory. This cancels the request's
+        handler.
+        """
+        self.close()
+        if self._request.transport is not None:
+            self._request.transport.abort()
+
+    def close(self) -> None:
+        """Stop sending this call's HTTP response, and stop counting its buffers against the node's
+        memory limit. Idempotent.
+        """
+        self._is_closed = True
+        self._unsent.clear()
+        if self._writer is not None:
+            self._writer.cancel()
+        self._account()

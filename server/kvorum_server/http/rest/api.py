@@ -1,0 +1,160 @@
+"""Routes, authenticates and limits the requests of the REST API."""
+
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from http import HTTPStatus
+from importlib import resources
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from kvorum import ClientClosed, KvorumError, PermissionDenied, Unauthenticated, Unavailable
+from kvorum._errors import from_wire
+from kvorum_server.clients.logins import LoginRejected, Logins
+from kvorum_server.gateway.gateway import Gateway, LocalNode
+from kvorum_server.gateway.open_streams import Interrupted
+from kvorum_server.gateway.origin import on_behalf_of
+from kvorum_server.http.api_calls import ApiCalls
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin
+from kvorum_server.http.requests import TOKEN_COOKIE, connection_of, password_in
+from kvorum_server.http.rest.call import RestCall
+from kvorum_server.http.rest.errors import HEADERS, RestError, rest_error
+from kvorum_server.http.rest.events import format_event
+from kvorum_server.http.rest.exchange import RestExchange
+from kvorum_server.http.rest.keys import delete_key, get_key, put_key
+from kvorum_server.http.rest.ranges import WATCH_PATH, Ranges
+from kvorum_server.http.rest.urls import Parameters
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.remote_caller import RemoteCaller, token_in
+
+PREFIXES: Final = ("/v1/kv", WATCH_PATH)
+
+
+class Operation(NamedTuple):
+    """The handler of one HTTP method on one path, and the query parameters that it accepts."""
+
+    serve: Callable[[RestCall], Awaitable[web.StreamResponse]]
+    parameters: tuple[str, ...] = ()
+
+
+class RestApi:
+    """Serves the REST API on one node. It checks each caller's permissions itself.
+
+    `hosts` returns the host names under which the API may be requested.
+    """
+
+    def __init__(
+        self,
+        node: LocalNode,
+        gateway: Gateway,
+        *,
+        calls: ApiCalls,
+        guard: CallGuard,
+        logins: Logins,
+        hosts: Callable[[], Iterable[str]],
+    ) -> None:
+        self._gateway = gateway
+        self._calls = calls
+        self._guard = guard
+        self._logins = logins
+        self._hosts = hosts
+        ranges, read = Ranges(node, gateway.streams), Operation(get_key, ("revision",))
+        watch_parameters = ("key", "prefix", "from_revision", "present", "last_event_id")
+        self.operations: Mapping[str, Mapping[str, Operation]] = {
+            "/v1/kv": {
+                "GET": Operation(ranges.list_keys, ("prefix", "after", "limit", "keys_only"))
+            },
+            "/v1/kv/*": {
+                "GET": read,
+                "HEAD": read,
+                "PUT": Operation(put_key, ("ttl",)),
+                "DELETE": Operation(delete_key),
+            },
+            WATCH_PATH: {"GET": Operation(ranges.watch, watch_parameters)},
+        }
+        """The operations by HTTP method, for each path as it is named in ``REQUIREMENTS``."""
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes of the API and of its OpenAPI description."""
+        return [
+            web.get("/v1/openapi.json", _describe),
+            *(
+                web.route("*", path.replace("*", r"{key:[\s\S]*}"), partial(self._handle, path))
+                for path in self.operations
+            ),
+        ]
+
+    async def _handle(self, path: str, request: web.Request) -> web.StreamResponse:
+        try:
+            caller = await self._authorize(path, request)
+            operation = self._operation(path, request.method)
+            parameters = Parameters(request.rel_url.raw_query_string, operation.parameters)
+            requester = self._gateway.requester(caller)
+            identity, is_waiting = requester.identity, path == WATCH_PATH
+            with (
+                self._calls.admit(request, caller.address, identity, is_waiting=is_waiting),
+                contextlib.closing(RestExchange(request, self._calls.buffers)) as exchange,
+                requester.clients.using(identity) as client,
+                on_behalf_of(requester.origin),
+            ):
+                call = RestCall(request, parameters, exchange, caller, requester, client)
+                return await _serve(operation, call)
+        except (KvorumError, RestError) as error:
+            return rest_error(error).response()
+
+    def _operation(self, path: str, method: str) -> Operation:
+        operations = self.operations[path]
+        if method not in operations:
+            allowed = ", ".join(operations)
+            reason = f"this URL does not support {method}; use {allowed} (in curl, with -X)"
+            error = RestError(HTTPStatus.METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", reason)
+            error.headers["Allow"] = allowed
+            raise error
+        return operations[method]
+
+    async def _authorize(self, path: str, request: web.Request) -> RemoteCaller:
+        """Return the caller of `request`. Raise a KvorumError if it may not use `path`."""
+        connection, headers = connection_of(request), request.headers
+        if connection is None or self._calls.is_stopping:
+            raise ClientClosed()
+        # Browsers send no Origin with a same-origin GET, so only Host reveals DNS rebinding.
+        try:
+            check_origin(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
+        except ForbiddenOrigin as forbidden:
+            raise PermissionDenied(str(forbidden)) from None
+        if reason := connection.check_tls(path):
+            raise Unauthenticated(reason)
+        token = token_in(headers.get("Authorization", ""))
+        # An EventSource cannot set headers. Browsers add cookies automatically, so they only read.
+        if "Authorization" not in headers and request.method in ("GET", "HEAD"):
+            token = request.cookies.get(TOKEN_COOKIE, "")
+        caller = connection.calls(token)
+        if credentials := password_in(request):
+            try:
+                caller = await self._logins.caller(*credentials, caller)
+            except LoginRejected as rejection:
+                kind = Unauthenticated if rejection.is_wrong else Unavailable
+                raise kind(str(rejection)) from None
+        if error := self._guard.authorize(path, caller):
+            raise from_wire(error)
+        connection.served(path)
+        return caller
+
+
+async def _serve(operation: Operation, call: RestCall) -> web.StreamResponse:
+    """Run `operation`. If it fails after it has begun to stream, send an ``error`` event."""
+    try:
+        return await operation.serve(call)
+    except Interrupted as ending:
+        error = rest_error(ClientClosed() if ending.error is None else from_wire(ending.error))
+    except KvorumError as failure:
+        error = rest_error(failure)
+    if not call.exchange.is_streaming:
+        return error.response()
+    return await call.exchange.end_events(format_event("error", error.document) + b"\n")
+
+
+async def _describe(_: web.Request) -> web.Response:
+    body = resources.files("kvorum_server.http.rest").joinpath("openapi.json").read_bytes()
+    return web.Response(body=body, headers={**HEADERS, "Content-Type": "application/json"})

@@ -1,0 +1,23 @@
+"""The state of one authorized REST request."""
+
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from kvorum_server.gateway.direct_calls import Requester
+from kvorum_server.gateway.node_client import NodeClient
+from kvorum_server.http.rest.exchange import RestExchange
+from kvorum_server.http.rest.urls import Parameters
+from kvorum_server.transport.remote_caller import RemoteCaller
+
+
+@dataclass(frozen=True, slots=True)
+class RestCall:
+    """One authorized request. ``client`` acts as the caller's user, so its permissions apply."""
+
+    request: web.Request
+    parameters: Parameters
+    exchange: RestExchange
+    caller: RemoteCaller
+    requester: Requester
+    client: NodeClient

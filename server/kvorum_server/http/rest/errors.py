@@ -1,0 +1,74 @@
+"""The error responses of the REST API."""
+
+import json
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from kvorum import ClientClosed, Compacted, KvorumError
+from kvorum_proto.shorten import shorten
+from kvorum_server.gateway.statuses import error_status
+from kvorum_server.http.api_calls import HTTP_STATUSES
+
+HEADERS: Final = {
+    "Cache-Control": "private, no-cache",
+    "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+}
+"""The headers of every response. They stop browsers from running or embedding a stored value."""
+
+STATUS_OF_CODE: Final[Mapping[str, HTTPStatus]] = {
+    "COMPACTED": HTTPStatus.GONE,
+    # Status 504 is reserved for writes that may have been applied.
+    "DEADLINE_EXCEEDED": HTTPStatus.SERVICE_UNAVAILABLE,
+    "DISK_FULL": HTTPStatus.INSUFFICIENT_STORAGE,
+    "LEVEL_TOO_LOW": HTTPStatus.SERVICE_UNAVAILABLE,
+}
+"""The errors whose HTTP status does not follow from their gRPC status."""
+
+RETRY_LATER: Final = {"Retry-After": "1"}
+HEADERS_OF_STATUS: Final[Mapping[HTTPStatus, Mapping[str, str]]] = {
+    # With a Basic challenge, browsers would prompt for a password and then send it automatically.
+    HTTPStatus.UNAUTHORIZED: {"WWW-Authenticate": 'Bearer realm="kvorum"'},
+    HTTPStatus.TOO_MANY_REQUESTS: RETRY_LATER,
+    HTTPStatus.SERVICE_UNAVAILABLE: RETRY_LATER,
+}
+
+
+class RestError(Exception):
+    """A failed HTTP request, with its status, a machine-readable `code` and a `message`."""
+
+    def __init__(self, status: HTTPStatus, code: str, message: str) -> None:
+        super().__init__(message)
+        self.status = status
+        self.document: dict[str, object] = {"error": shorten(message), "code": code}
+        self.headers = dict(HEADERS_OF_STATUS.get(status, {}))
+
+    def response(self) -> web.Response:
+        """Return the HTTP response that reports this error as JSON."""
+        headers = {**HEADERS, **self.headers, "Content-Type": "application/json"}
+        return web.Response(status=self.status, body=json_line(self.document), headers=headers)
+
+
+def rest_error(error: KvorumError | RestError) -> RestError:
+    """Convert an `error` of the client library to a RestError. Return a RestError unchanged."""
+    if isinstance(error, RestError):
+        return error
+    grpc_status, code = error_status(error)
+    status = STATUS_OF_CODE.get(code) or HTTP_STATUSES.get(grpc_status)
+    is_stopping = isinstance(error, ClientClosed)
+    message = (
+        "the node is stopping; send the request to another node" if is_stopping else str(error)
+    )
+    result = RestError(status or HTTPStatus.INTERNAL_SERVER_ERROR, code, message)
+    if isinstance(error, Compacted):
+        result.document["oldest_revision"] = error.oldest_revision
+    return result
+
+
+def json_line(document: object) -> bytes:
+    """Encode `document` as one line of ASCII JSON, including the line break."""
+    return json.dumps(document, separators=(",", ":")).encode() + b"\n"

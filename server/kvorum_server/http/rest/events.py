@@ -1,0 +1,102 @@
+"""Watches as server-sent events.
+
+An event ID has the form ``PARTITION:REVISION:COUNT``, repeated with commas for each watched
+partition. The client has received all earlier revisions, and COUNT events of that revision.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from kvorum import InvalidRequest, Item
+from kvorum_proto.kv_pb2 import WatchEvent
+from kvorum_server.gateway.subscription import EventBatch, Position
+from kvorum_server.http.rest.errors import json_line
+from kvorum_server.http.rest.exchange import RestExchange, bytes_field, item_document
+
+SEPARATOR: Final = b"\0"
+"""Separates the events in an encoded batch. JSON never contains this byte."""
+POSITION: Final = re.compile("([0-9]{1,9}):([1-9][0-9]{0,17}):([0-9]{1,9})")
+
+
+def parse_event_id(text: str) -> dict[int, tuple[int, int]]:
+    """Parse an event ID. Return the revision and the number of its received events by partition.
+
+    >>> parse_event_id("1:7:2,2:5:0")
+    {1: (7, 2), 2: (5, 0)}
+    """
+    positions = {}
+    for part in text.split(","):
+        if not (found := POSITION.fullmatch(part)):
+            raise InvalidRequest(
+                f"the event ID {text[:40]!r} is invalid; send the id of the last received event"
+            )
+        positions[int(found[1])] = (int(found[2]), int(found[3]))
+    return positions
+
+
+def format_event(kind: str, document: object) -> bytes:
+    """Encode a server-sent event of type `kind` with `document` as its JSON data. The blank line
+    that ends the event is omitted, so that an ID can be appended.
+    """
+    return b"event: %s\ndata: %s" % (kind.encode(), json_line(document))
+
+
+def encode_events(events: list[WatchEvent]) -> bytes:
+    """Encode the watch `events` as server-sent events without IDs, separated by SEPARATOR."""
+    return SEPARATOR.join(
+        format_event("put", item_document(item))
+        if item.version
+        else format_event(
+            "delete", {**bytes_field("key", item.key), "mod_revision": item.mod_revision}
+        )
+        for item in (event.item for event in events)
+    )
+
+
+def encode_existing(items: Iterable[Item]) -> bytes:
+    """Encode `items`, which existed before a watch started, as ``put`` events without IDs."""
+    return b"".join(format_event("put", item_document(item)) + b"\n" for item in items)
+
+
+class EventOutput:
+    """Sends the changes of one watch as server-sent events, each with an ID from which the watch
+    resumes exactly. `group_of` returns the partition of a key.
+    """
+
+    def __init__(self, exchange: RestExchange, group_of: Callable[[bytes], int]) -> None:
+        self._exchange = exchange
+        self._group_of = group_of
+        self._sent: dict[int, tuple[int, int]] = {}
+        """The positions in the last event ID."""
+
+    def can_send(self, size: int) -> bool:
+        """Return whether the client has read enough for more events to be sent."""
+        return self._exchange.can_send(size)
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until the client has read enough for more events to be sent."""
+        await self._exchange.wait_for_capacity(size)
+
+    def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
+        """Send the events in `batch`, or a ``progress`` event if `batch` is None. `positions` is
+        the progress of the watch in each partition after the whole batch.
+        """
+        if batch is None:
+            self._sent = {one.group: (one.revision, one.seen) for one in positions}
+            self._exchange.post(format_event("progress", {}) + self._id_line())
+            return
+        group = self._group_of(batch.events[0].item.key)
+        revision, count = self._sent[group]
+        self._sent = {one.group: (one.revision, one.seen) for one in positions}
+        parts = []
+        for event, encoded in zip(batch.events, batch.encoded.split(SEPARATOR), strict=True):
+            count = count + 1 if event.item.mod_revision == revision else 1
+            revision = event.item.mod_revision
+            self._sent[group] = (revision, count)
+            parts += [encoded, self._id_line()]
+        self._exchange.post(b"".join(parts))
+
+    def _id_line(self) -> bytes:
+        parts = (b"%d:%d:%d" % (group, *position) for group, position in self._sent.items())
+        return b"id: %s\n\n" % b",".join(parts)

@@ -1,0 +1,102 @@
+"""Transfers the bodies of one REST request and its response."""
+
+import asyncio
+import base64
+from collections.abc import Mapping
+from http import HTTPStatus
+
+from aiohttp import web
+from aiohttp.http import HttpProcessingError
+
+from kvorum import InvalidRequest, Item
+from kvorum_proto import command_pb2 as wire
+from kvorum_server.http.api_calls import PART_BYTES, TRANSFER_SECONDS, HttpExchange, SharedBuffers
+from kvorum_server.http.rest.errors import HEADERS, RestError
+
+EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
+"""The second header stops nginx from delaying the events."""
+
+
+def item_document(item: Item | wire.Item, *, has_value: bool = True) -> dict[str, object]:
+    """Return `item` as a JSON object. A key or value that is not UTF-8 is encoded as base64."""
+    return {
+        **bytes_field("key", item.key),
+        **(bytes_field("value", item.value) if has_value else {}),
+        "create_revision": item.create_revision,
+        "mod_revision": item.mod_revision,
+        "version": item.version,
+    }
+
+
+def bytes_field(name: str, value: bytes) -> dict[str, str]:
+    r"""Return the JSON field `name` with `value` as text, or as base64 if it is not UTF-8.
+
+    >>> bytes_field("key", b"\xff")
+    {'key': '/w==', 'key_encoding': 'base64'}
+    """
+    try:
+        return {name: value.decode()}
+    except UnicodeDecodeError:
+        return {name: base64.b64encode(value).decode(), f"{name}_encoding": "base64"}
+
+
+class RestExchange(HttpExchange):
+    """Reads the raw body of a REST request, and sends a whole body or a stream of events."""
+
+    def __init__(self, request: web.Request, buffers: SharedBuffers) -> None:
+        super().__init__(request, buffers, HEADERS)
+        self.is_streaming = False
+
+    async def read_value(self, bytes_max: int) -> bytes:
+        """Return the request body, whatever its content type. Raise RestError if it exceeds
+        `bytes_max` or arrives too slowly, and InvalidRequest if it is malformed.
+        """
+        body, size = bytearray(), self._request.content_length or 0
+        try:
+            async with asyncio.timeout(TRANSFER_SECONDS):
+                while size <= bytes_max and (part := await self._request.content.read(PART_BYTES)):
+                    body += part
+                    size = len(body)
+                    self._set_received(size)
+        except TimeoutError:
+            reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
+            raise RestError(HTTPStatus.REQUEST_TIMEOUT, "REQUEST_TIMEOUT", reason) from None
+        except (web.RequestPayloadError, HttpProcessingError):
+            raise InvalidRequest(
+                "the body does not match its Content-Encoding or Transfer-Encoding header; correct "
+                "or remove the header"
+            ) from None
+        if size > bytes_max:
+            reason = f"the value exceeds {bytes_max} bytes (value_bytes_max); store a smaller value"
+            raise RestError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "LIMIT_EXCEEDED", reason)
+        if self._is_closed:
+            raise ConnectionResetError("the request was aborted to free memory")
+        return bytes(body)
+
+    async def respond(self, body: bytes, headers: Mapping[str, str]) -> web.StreamResponse:
+        """Send `body` with status 200 and `headers`. Abort the connection if the client stalls."""
+        if len(body) <= PART_BYTES or self._request.method == "HEAD":
+            return web.Response(body=body, headers={**HEADERS, **headers})
+        self._response.headers.update(headers)
+        self._response.content_length = len(body)
+        self._add_unsent(len(body))
+        try:
+            for start in range(0, len(body), PART_BYTES):
+                await self._write_promptly(body[start : start + PART_BYTES])
+        except TimeoutError:
+            self.evict()
+        return self._response
+
+    def start_events(self) -> None:
+        """Make the response a stream of server-sent events, which :meth:`post` then sends."""
+        self._response.headers.update(EVENT_HEADERS)
+        self.is_streaming = True
+
+    async def end_events(self, last_event: bytes) -> web.StreamResponse:
+        """Send the queued events and then `last_event`. Return the response object for aiohttp."""
+        self.post(last_event)
+        try:
+            await self._flush()
+        except TimeoutError:
+            self.evict()
+        return self._response

@@ -1,0 +1,83 @@
+"""Reads, writes and deletes one key: ``/v1/kv/KEY``."""
+
+import contextlib
+from collections.abc import Iterator
+from http import HTTPStatus
+
+from aiohttp import web
+
+from kvorum import Delete, InvalidRequest, KeyNotFound, Put
+from kvorum_server.http.rest.call import RestCall
+from kvorum_server.http.rest.errors import HEADERS
+from kvorum_server.http.rest.preconditions import Preconditions, entity_tag
+from kvorum_server.http.rest.urls import percent_decode
+
+VALUE_HEADERS = {"Content-Type": "application/octet-stream", "Content-Disposition": "attachment"}
+
+
+async def get_key(call: RestCall) -> web.StreamResponse:
+    """Handle GET and HEAD: respond with the key's value, and with its revision as the ETag."""
+    key, preconditions = _key_of(call), Preconditions(call.request)
+    with _in_flight(call, len(key)):
+        item = await call.client.get(key, revision=call.parameters.integer("revision"))
+    if item is None:
+        raise _not_found(key)
+    tag = {"ETag": entity_tag(item.mod_revision)}
+    if not preconditions.is_modified(item.mod_revision):
+        return web.Response(status=HTTPStatus.NOT_MODIFIED, headers={**HEADERS, **tag})
+    return await call.exchange.respond(item.value, {**VALUE_HEADERS, **tag})
+
+
+async def put_key(call: RestCall) -> web.StreamResponse:
+    """Handle PUT: store the request body as the key's value, and respond with the new ETag."""
+    key, preconditions = _key_of(call), Preconditions(call.request)
+    ttl = call.parameters.seconds("ttl")
+    if "Content-Range" in call.request.headers:
+        raise InvalidRequest("Content-Range is not supported; send the whole value")
+    value = await call.exchange.read_value(call.requester.limits.value_bytes_max)
+    with _in_flight(call, len(key) + len(value)):
+        if preconditions:
+            revision = await preconditions.write(call.client, Put(key, value, ttl=ttl))
+        else:
+            revision = (await call.client.put(key, value, ttl=ttl)).revision
+    assert revision is not None, "only a delete needs an existing key"
+    # Otherwise, finding out whether the key is new would require the permission to read it.
+    status = HTTPStatus.CREATED if preconditions.requires_absence else HTTPStatus.NO_CONTENT
+    return web.Response(status=status, headers={**HEADERS, "ETag": entity_tag(revision)})
+
+
+async def delete_key(call: RestCall) -> web.StreamResponse:
+    """Handle DELETE: delete the key. Raise KeyNotFound if it does not exist."""
+    key, preconditions = _key_of(call), Preconditions(call.request)
+    with _in_flight(call, len(key)):
+        if preconditions:
+            is_deleted = await preconditions.write(call.client, Delete(key)) is not None
+        else:
+            is_deleted = (await call.client.delete(key)).deleted
+    if not is_deleted:
+        raise _not_found(key)
+    return web.Response(status=HTTPStatus.NO_CONTENT, headers=HEADERS)
+
+
+def _key_of(call: RestCall) -> bytes:
+    # aiohttp's decoded path is text, so it cannot represent every key.
+    key = percent_decode(call.request.rel_url.raw_path.split("/", 3)[3])
+    if not key:
+        raise InvalidRequest("the URL has no key after /v1/kv/; to list keys, GET /v1/kv?prefix=")
+    return key
+
+
+def _not_found(key: bytes) -> KeyNotFound:
+    name = key[:100].decode(errors="backslashreplace")
+    return KeyNotFound(f"the key {name!r} does not exist; to list keys, GET /v1/kv?prefix=")
+
+
+@contextlib.contextmanager
+def _in_flight(call: RestCall, size_bytes: int) -> Iterator[None]:
+    """Count the call against the node's limit on requests in flight, or raise Busy."""
+    limits, connection = call.requester.limits, call.requester.connection
+    limits.start_call(connection, size_bytes)
+    try:
+        yield
+    finally:
+        limits.end_call(connection)

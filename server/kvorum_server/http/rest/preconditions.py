@@ -1,0 +1,110 @@
+"""``If-Match`` and ``If-None-Match`` (RFC 9110, section 13). A key's entity tag is its revision."""
+
+import re
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import web
+
+from kvorum import AsyncClient, Delete, InvalidRequest, Put, Txn, TxnResult
+from kvorum_server.http.rest.errors import RestError
+
+TAGS_MAX: Final = 32
+ENTITY_TAG: Final = re.compile(r'(W/)?"([^\x00-\x20"\x7f]*)"')
+TAG_LIST: Final = re.compile(rf"[ \t,]*(?:{ENTITY_TAG.pattern}[ \t]*(?:,[ \t,]*|\Z))*")
+REVISION: Final = re.compile("[1-9][0-9]{0,17}")
+
+
+def entity_tag(revision: int) -> str:
+    """Return the value of the ``ETag`` header for a key that was last written at `revision`."""
+    return f'"{revision}"'
+
+
+@dataclass(frozen=True, slots=True)
+class Tags:
+    """The revisions that a precondition header lists. ``is_any`` stands for ``*``."""
+
+    revisions: frozenset[int] = frozenset()
+    is_any: bool = False
+
+    def matches(self, revision: int) -> bool:
+        """Return whether an existing key that was last written at `revision` matches the header."""
+        return self.is_any or revision in self.revisions
+
+
+def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags | None:
+    """Parse the entity tags in the HTTP header named `header`. Return None if it is absent, and
+    raise InvalidRequest if it is malformed. Tags that are not revisions never match.
+    """
+    if header not in request.headers:
+        return None
+    text = ",".join(request.headers.getall(header)).strip()
+    if text == "*":
+        return Tags(is_any=True)
+    tags = ENTITY_TAG.findall(text)
+    # An empty header is usually an unset shell variable, so it must not allow the write.
+    if not 1 <= len(tags) <= TAGS_MAX or not TAG_LIST.fullmatch(text):
+        raise InvalidRequest(
+            f"the header {header} is {text[:40]!r}; it must be * or up to {TAGS_MAX} revisions in "
+            'double quotes, such as "7"'
+        )
+    usable = (tag for weak, tag in tags if REVISION.fullmatch(tag) and (accepts_weak or not weak))
+    return Tags(frozenset(map(int, usable)))
+
+
+class Preconditions:
+    """The ``If-Match`` and ``If-None-Match`` headers of a request. False if it has neither."""
+
+    def __init__(self, request: web.Request) -> None:
+        self._match = parse_tags(request, "If-Match", accepts_weak=False)
+        self._none_match = parse_tags(request, "If-None-Match", accepts_weak=True)
+        self.requires_absence = self._none_match is not None and self._none_match.is_any
+
+    def __bool__(self) -> bool:
+        return self._match is not None or self._none_match is not None
+
+    def is_modified(self, revision: int) -> bool:
+        """Evaluate the headers for a read of a key that was last written at `revision`.
+
+        Return False if the response is 304 Not Modified. Raise RestError if ``If-Match`` fails.
+        """
+        if self._match is not None and not self._match.matches(revision):
+            raise _failed("If-Match")
+        return self._none_match is None or not self._none_match.matches(revision)
+
+    async def write(self, client: AsyncClient, operation: Put | Delete) -> int | None:
+        """Atomically check the headers and apply `operation`. Return the revision of the write, or
+        None if the key to delete does not exist. Raise RestError if a header does not allow it.
+        """
+        revision = client.mod_revision(operation.key)
+        # Each step is (header, compares, their result that allows the write). Compares are joined
+        # by "and", so "equals one of the tags" is expressed as "differs from all" being false.
+        steps = [("", [revision == 0], False)] if isinstance(operation, Delete) else []
+        for header, tags in (("If-Match", self._match), ("If-None-Match", self._none_match)):
+            if tags is not None:
+                differs = [revision != one for one in sorted(tags.revisions)]
+                no_match = [revision == 0] if tags.is_any else differs or [revision > -1]
+                steps.append((header, no_match, header == "If-None-Match"))
+        inner: Put | Delete | Txn = operation
+        for _, compares, allows in reversed(steps):
+            then, otherwise = ([inner], []) if allows else ([], [inner])
+            inner = Txn(when=compares, then=then, otherwise=otherwise)
+        outcome = await client.txn(then=[inner])
+        result = outcome.results[0]
+        for header, _, allows in steps:
+            assert isinstance(result, TxnResult)
+            if result.succeeded != allows:
+                if header:
+                    raise _failed(header)
+                return None
+            result = result.results[0]
+        return outcome.revision
+
+
+def _failed(header: str) -> RestError:
+    return RestError(
+        HTTPStatus.PRECONDITION_FAILED,
+        "PRECONDITION_FAILED",
+        f"the key does not satisfy the {header} header; read the key to get its current ETag",
+    )

@@ -1,0 +1,184 @@
+"""Lists and watches keys by prefix: ``/v1/kv`` and ``/v1/watch``."""
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable, Mapping
+from functools import partial
+from typing import Final
+from urllib.parse import urlencode
+
+from aiohttp import web
+
+from kvorum import FutureRevision, InvalidRequest, Item
+from kvorum._core.results import RANGE
+from kvorum._operations import range_of
+from kvorum_proto.command_pb2 import Query
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.open_streams import OpenStreams
+from kvorum_server.gateway.store import PAGE_BYTES, PAGES_PER_NODE
+from kvorum_server.gateway.subscription import (
+    EventEncoder,
+    Subscriber,
+    Subscription,
+    has_current_replica,
+)
+from kvorum_server.gateway.watch_call import WatchCall
+from kvorum_server.http.rest.call import RestCall
+from kvorum_server.http.rest.errors import json_line
+from kvorum_server.http.rest.events import (
+    EventOutput,
+    encode_events,
+    encode_existing,
+    parse_event_id,
+)
+from kvorum_server.http.rest.exchange import item_document
+
+WATCH_PATH: Final = "/v1/watch"
+LIMIT_DEFAULT: Final = 100
+LIMIT_MAX: Final = 1000
+
+
+class Ranges:
+    """Serves the REST requests that cover many keys: listings and watches."""
+
+    def __init__(self, node: LocalNode, streams: OpenStreams) -> None:
+        self._node = node
+        self._streams = streams
+        self._encoder = EventEncoder(encode_events)
+        self._page_slots = defaultdict[tuple[int, ...], asyncio.Semaphore](
+            partial(asyncio.Semaphore, PAGES_PER_NODE)
+        )
+        """Limits the pages that are read concurrently from each set of partitions."""
+
+    async def list_keys(self, call: RestCall) -> web.StreamResponse:
+        """Respond with one page of the keys that have a prefix, and the URL of the next page."""
+        parameters, requester = call.parameters, call.requester
+        prefix, after = parameters.key("prefix") or b"", parameters.key("after")
+        limit = parameters.integer("limit", LIMIT_DEFAULT, LIMIT_MAX)
+        keys_only = parameters.flag("keys_only")
+        start, end = range_of(None, None, prefix)
+        if after and not after.startswith(prefix):
+            raise InvalidRequest("the key in after does not start with prefix; give a listed key")
+        with requester.limits.scans.hold(requester.connection, requester.identity):
+            groups = (await call.client.caller.table("scan", None)).groups_of_range(start, end)
+            async with self._page_slots[groups]:
+                start = after + b"\0" if after else start
+                # An end of one zero byte means that the range has no end.
+                scan = call.client.scan(
+                    start, None if end == b"\0" else end, limit=limit + 1, keys_only=keys_only
+                )
+                items, has_more = await _first_page(scan, limit)
+        document: dict[str, object] = {
+            "items": [item_document(item, has_value=not keys_only) for item in items]
+        }
+        headers = {"Content-Type": "application/json"}
+        if has_more:
+            query = {"prefix": prefix, "after": items[-1].key, "limit": limit}
+            flag = "&keys_only=true" if keys_only else ""
+            document["next"] = f"/v1/kv?{urlencode(query, safe='/')}{flag}"
+        body = json_line(document)
+        del scan, items, document  # only the body counts against the memory limit
+        return await call.exchange.respond(body, headers)
+
+    async def watch(self, call: RestCall) -> web.StreamResponse:
+        """Stream the changes to a key or prefix as server-sent events. This never returns: it
+        raises the error that ends the watch, or is cancelled when the client disconnects.
+        """
+        serve = partial(self._watch, call)
+        await self._streams.run_endless(WATCH_PATH, call.caller, call.requester.identity, serve)
+        raise AssertionError("a watch ends only with an error")
+
+    async def _watch(self, call: RestCall) -> None:
+        parameters, requester, config = call.parameters, call.requester, self._node.config
+        key, prefix = parameters.key("key"), parameters.key("prefix")
+        if (key is None) == (prefix is None) or key == b"":
+            raise InvalidRequest("a watch needs either ?key=KEY or ?prefix=PREFIX, but not both")
+        # A reconnecting EventSource repeats its first URL, so the header takes precedence.
+        given_id = (parameters.key("last_event_id") or b"").decode(errors="replace")
+        last_id = call.request.headers.get("Last-Event-ID") or given_id
+        resume = parse_event_id(last_id) if last_id else {}
+        start = {group: one[0] for group, one in resume.items()} or parameters.integer(
+            "from_revision"
+        )
+        sends_existing = parameters.flag("present") and not resume
+        hold = partial(requester.limits.watches.hold, requester.connection, requester.identity)
+        with hold():
+            # The library validates the range and finds the start, but its watch is never started.
+            watch = call.client.watch(key, prefix=prefix, from_revision=start)
+            starts = await watch._find_begins()
+            if start:
+                await _check_history(call, watch._wanted, starts)
+            table = await call.client.caller.table("watch", None)
+        watch._wanted.origin = requester.origin
+
+        def subscribe(subscriber: Subscriber) -> Subscription:
+            subscription = Subscription(
+                subscriber,
+                watch._wanted,
+                starts,
+                encoder=self._encoder,
+                watches=self._node.watches,
+                remote=call.caller,
+                identity=requester.identity,
+                caller=call.client.caller,
+            )
+            for position in subscription.positions if resume else ():
+                position.seen = resume[position.group][1]
+            return subscription
+
+        with hold(len(starts)):
+            call.exchange.start_events()
+            if sends_existing:
+                await self._send_existing(call, watch._items_before(starts), tuple(sorted(starts)))
+            await WatchCall(EventOutput(call.exchange, table.group_of), subscribe).run(
+                config.watch_progress_interval_ms / 1000,
+                config.watch_silence_ms_max / 1000,
+                partial(has_current_replica, self._node.manager),
+            )
+
+    async def _send_existing(
+        self, call: RestCall, pages: AsyncIterator[Iterable[Item]], groups: tuple[int, ...]
+    ) -> None:
+        """Send the items in `pages` as ``put`` events, only as fast as the client reads them."""
+        while True:
+            await call.exchange.wait_for_capacity(PAGE_BYTES)
+            async with self._page_slots[groups]:
+                if not call.exchange.can_send(PAGE_BYTES):
+                    continue
+                page = await anext(pages, None)
+            if page is None:
+                return
+            assert isinstance(page, list)
+            call.exchange.post(encode_existing(page))
+            page.clear()  # the suspended scan still refers to the list
+
+
+async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item], bool]:
+    """Return up to `limit` items or about PAGE_BYTES from `scan`, and whether more items follow."""
+    items: list[Item] = []
+    size = 0
+    async for item in scan:
+        if len(items) == limit or size >= PAGE_BYTES:
+            return items, True
+        items.append(item)
+        size += len(item.key) + len(item.value)
+    return items, False
+
+
+async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[int, int]) -> None:
+    """Raise Compacted or PermissionDenied if the keys in `wanted` cannot be watched from `starts`,
+    the first revision of each partition.
+
+    An EventSource reconnects forever unless the failure is reported in the HTTP status.
+    """
+    caller = call.client.caller
+    for group, revision in starts.items():
+        query = Query()
+        query.range.key, query.range.range_end = wanted.key, wanted.range_end
+        # The changes of a revision are available only while the revision before it is readable.
+        query.range.revision = max(revision - 1, 1)
+        query.range.limit, query.range.keys_only = 1, True
+        with contextlib.suppress(FutureRevision):
+            await caller.query(caller.dispatcher.route(group), query, RANGE, None)
