@@ -76,11 +76,11 @@ class KvService:
             await _authorize_past_reads(context, operations)
         is_read_only = all(operation.HasField("request_range") for operation in operations)
         result = (await context.command(command, is_idempotent=is_read_only)).txn
-        conversion, size_bytes = TxnConversion(request, result, context.keyspace), 0
+        conversion = TxnConversion(request, result, context.keyspace)
+        del result  # its truncated pages would stay in memory while the call waits
         try:
-            for selection, spans in conversion.missing:
-                await self._reader.fill_from_history(context, selection, spans, size_bytes)
-                size_bytes += selection.size_bytes
+            if conversion.missing:
+                await self._reader.fill_from_history(context, conversion.missing)
         except KvorumError as error:
             if is_read_only:
                 raise

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import closing
 
 from kvorum import Busy, Compacted, FutureRevision
 from kvorum_proto import command_pb2 as wire
@@ -12,6 +12,7 @@ from kvorum_server.etcd.context import Context
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.selection import Selection
 from kvorum_server.etcd.spans import CountCache, Span
+from kvorum_server.etcd.writes import MissingRead
 from kvorum_server.gateway.user_clients import key_of
 from kvorum_server.transport.status import Status
 
@@ -20,43 +21,92 @@ MEDIUM_BYTES = 8 << 20
 """At most MEDIUM_READS_MAX responses have more than one page, and only one exceeds this size."""
 
 
-class Reservation:
-    """The memory that one response may use while it is built. Leaving `slots` releases it."""
+class _MustRestart(Exception):  # noqa: N818 - not an error
+    """The response must be discarded, because the client's connection cannot accept it yet."""
 
-    def __init__(self, reader: "RangeReader", context: Context, slots: AsyncExitStack) -> None:
+
+class Reservation:
+    """The memory that one response may use while it is built. Close it before sending the response.
+
+    A response that `can_restart` is discarded while its client is slow, so that it blocks no other
+    call. Other responses wait for a limited time.
+    """
+
+    def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
         self._reader = reader
         self._context = context
-        self._slots = slots
-        self.has_slot = self._is_large = False
+        self._can_restart = can_restart
+        self._has_slot = self._has_lock = self._is_large = False
+        self.finished_bytes = 0
+        """The size of the response's completed ranges, if it has several."""
 
     @property
     def must_wait(self) -> bool:
         """Whether :meth:`acquire` would have to wait for other responses."""
-        return not self.has_slot and self._reader.medium_reads.locked()
+        return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
         """Wait until the response may have more than one page."""
-        if not self.has_slot:
-            await self._slots.enter_async_context(self._reader.medium_reads)
-            self.has_slot = True
+        if not self._has_slot:
+            await self._reader.medium_reads.acquire()
+            self._has_slot = True
 
-    async def grow(self, size_bytes: int) -> None:
-        """Wait until the response may have `size_bytes`. Raise EtcdError if it never may."""
+    async def start(self) -> None:
+        """Wait until a response with several pages may be built and sent. Any number of calls may
+        wait here, so the response must still be empty.
+        """
+        while True:
+            self.close()
+            await self._wait_for_capacity()
+            await self.acquire()
+            if self._is_large:
+                await self._acquire_lock()
+            if self._can_send():  # other responses may have been queued in the meantime
+                return
+
+    async def grow(self, range_bytes: int) -> None:
+        """Wait until the current range may have `range_bytes`. Raise EtcdError if it never may."""
+        size_bytes = self.finished_bytes + range_bytes
         if size_bytes > self._reader.response_bytes_max:
             reason = (
                 f"the response would exceed {self._reader.response_bytes_max} bytes, half of "
                 "replies_bytes_max; read the range in pages with a limit, or raise that option"
             )
             raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, reason))
-        if size_bytes > MEDIUM_BYTES and not self._is_large:
-            try:
-                await asyncio.wait_for(
-                    self._context.exchange.wait_for_capacity(size_bytes), self._context.timeout()
-                )
-            except TimeoutError:
-                raise Busy("the node has too many unsent responses; try again later") from None
-            await self._slots.enter_async_context(self._reader.large_read)
+        while size_bytes > MEDIUM_BYTES and not self._has_lock:
             self._is_large = True
+            if self._can_restart and not self._can_send():
+                raise _MustRestart
+            await self._wait_for_capacity()
+            await self._acquire_lock()
+            if not self._can_send():  # the previous holder may have queued its response
+                self._release_lock()
+
+    def close(self) -> None:
+        """Release the memory for other responses."""
+        self._release_lock()
+        if self._has_slot:
+            self._has_slot = False
+            self._reader.medium_reads.release()
+
+    def _can_send(self) -> bool:
+        return self._context.exchange.can_send(MEDIUM_BYTES)
+
+    async def _wait_for_capacity(self) -> None:
+        try:
+            async with asyncio.timeout(None if self._can_restart else self._context.timeout()):
+                await self._context.exchange.wait_for_capacity(MEDIUM_BYTES)
+        except TimeoutError:
+            raise Busy("the node has too many unsent responses; try again later") from None
+
+    async def _acquire_lock(self) -> None:
+        await self._reader.large_read.acquire()
+        self._has_lock = True
+
+    def _release_lock(self) -> None:
+        if self._has_lock:
+            self._has_lock = False
+            self._reader.large_read.release()
 
 
 class RangeReader:
@@ -72,15 +122,9 @@ class RangeReader:
         """Return the response to a ``Range`` call."""
         start, end = context.keyspace.stored_range(request.key, request.range_end)
         span = Span(start, end, max(request.revision, 0))
-        async with AsyncExitStack() as slots:
-            reservation = Reservation(self, context, slots)
+        with closing(Reservation(self, context, can_restart=True)) as reservation:
             while (response := await self._attempt(context, request, span, reservation)) is None:
-                # Nothing is in memory here, so any number of calls may wait.
-                if not context.exchange.can_send(MEDIUM_BYTES):
-                    await slots.aclose()
-                    reservation.has_slot = False
-                    await context.exchange.wait_for_capacity(MEDIUM_BYTES)
-                await reservation.acquire()
+                await reservation.start()
             return response
 
     async def _attempt(
@@ -100,6 +144,8 @@ class RangeReader:
         pinned = span._replace(revision=span.revision or page.revision)
         try:
             await self._read_rest(context, pinned, page, selection, reservation)
+        except _MustRestart:
+            return None
         except Compacted:
             if span.revision:
                 raise
@@ -107,24 +153,21 @@ class RangeReader:
         selection.finish()
         return response
 
-    async def fill_from_history(
-        self, context: Context, selection: Selection, spans: Sequence[Span], held_bytes: int
-    ) -> None:
-        """Complete `selection` with the keys of the consecutive `spans`, each at its own revision.
-        The enclosing response already has `held_bytes`.
-        """
-        async with AsyncExitStack() as slots:
-            reservation = Reservation(self, context, slots)
-            await reservation.acquire()
-            for span in reversed(spans) if selection.is_reverse else spans:
-                if selection.is_full:
-                    selection.add_unread(await _count(context, span))
-                    continue
-                page = await _read_past_page(context, span, selection)
-                selection.add(page)
-                await self._read_rest(context, span, page, selection, reservation)
-                await reservation.grow(held_bytes + selection.size_bytes)
-            selection.finish()
+    async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
+        """Add the `reads` that a txn's result does not contain to its response."""
+        with closing(Reservation(self, context, can_restart=False)) as reservation:
+            await reservation.start()
+            for selection, spans in reads:
+                for span in reversed(spans) if selection.is_reverse else spans:
+                    if selection.is_full:
+                        selection.add_unread(await _count(context, span))
+                        continue
+                    page = await _read_past_page(context, span, selection)
+                    selection.add(page)
+                    await self._read_rest(context, span, page, selection, reservation)
+                    await reservation.grow(selection.size_bytes)
+                selection.finish()
+                reservation.finished_bytes += selection.size_bytes
 
     async def _read_rest(
         self,

@@ -1,13 +1,16 @@
 """etcd's KV service on one node. tests/etcd/test_differential.py compares it with etcd itself."""
 
 import asyncio
+import contextlib
 
+import grpc.aio
 import pytest
 
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.etcd import api, context, direct_calls, errors, keyspace, kv, ranges, selection
 from kvorum_server.etcd.writes import TXN_OPERATIONS_MAX
+from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.local_etcd_api import failure, serving
 
 SMALL_PAGES = {"scan_page_keys_max": 4, "range_keys_max": 8}
@@ -134,6 +137,54 @@ async def test_large_ranges_wait_for_memory_and_all_complete(tmp_path, monkeypat
         names = await fill(served, 20, bytes(200))
         calls = [served.etcd.Range(pb.RangeRequest(**ALL)) for _ in range(40)]
         assert [keys(response) for response in await asyncio.gather(*calls)] == [names] * 40
+
+
+@contextlib.asynccontextmanager
+async def slow_client(served):
+    """Yield a client that receives at most 16 KiB per millisecond."""
+    host, port = served.node.config.listen.split(":")
+    relays = []
+
+    async def copy(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while data := await reader.read(16 << 10):
+                writer.write(data)
+                await asyncio.sleep(0.001)
+
+    async def relay(from_client, to_client):
+        relays.append(asyncio.current_task())
+        from_node, to_node = await asyncio.open_connection(host, port)
+        await asyncio.gather(copy(from_client, to_node), copy(from_node, to_client))
+
+    async with await asyncio.start_server(relay, host, 0) as proxy:
+        address = f"{host}:{proxy.sockets[0].getsockname()[1]}"
+        async with grpc.aio.insecure_channel(address, UNLIMITED) as channel:
+            yield EtcdStub(channel)
+        await asyncio.gather(*relays)
+
+
+@pytest.mark.parametrize(
+    ("is_txn", "key_count", "call_count"), [(False, 30, 8), (True, 30, 8), (True, 4, 60)]
+)
+async def test_slow_client_receives_concurrent_reads_above_the_reply_budget(
+    tmp_path, monkeypatch, is_txn, key_count, call_count
+):
+    monkeypatch.setattr(ranges, "MEDIUM_BYTES", 250_000)
+    monkeypatch.setattr(context, "TIMEOUT_SECONDS_MAX", 60)
+    async with (
+        serving(tmp_path, replies_bytes_max=4 << 20, scan_page_keys_max=1) as served,
+        slow_client(served) as etcd,
+    ):
+        names = await fill(served, key_count, bytes(50_000))
+
+        async def read():
+            if not is_txn:
+                return await etcd.Range(pb.RangeRequest(**ALL))
+            response = await etcd.Txn(pb.TxnRequest(success=[get(**ALL)]), timeout=60)
+            return response.responses[0].response_range
+
+        responses = await asyncio.gather(*(read() for _ in range(call_count)))
+        assert [keys(response) for response in responses] == [names] * call_count
 
 
 async def test_range_above_the_memory_bound_names_the_remedy(tmp_path):
