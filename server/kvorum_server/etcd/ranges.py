@@ -21,7 +21,7 @@ MEDIUM_BYTES = 8 << 20
 """At most MEDIUM_READS_MAX responses have more than one page, and only one exceeds this size."""
 
 
-class _MustRestart(Exception):  # noqa: N818 - not an error
+class _MustRestart(Exception):
     """The response must be discarded, because the client's connection cannot accept it yet."""
 
 
