@@ -138,7 +138,8 @@ def admit(
     """Parse and validate the encoded CommandBatch `commands`. `ids` holds their request ids.
 
     Args:
-        disk_full_reason: If set, only ``FREEING_COMMANDS`` are accepted.
+        disk_full_reason: If set, only ``FREEING_COMMANDS`` and txns that store nothing are
+            accepted.
         level: The feature level of the entry that will contain the commands.
         from_node: Whether the sender is another node instead of a client.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
@@ -185,12 +186,31 @@ def admit(
             rejections.setdefault(position, Result(error=error).SerializeToString())
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
-        elif disk_full_reason and submission.WhichOneof("command") not in FREEING_COMMANDS:
+        elif disk_full_reason and not _needs_no_space(submission):
             message = f"{disk_full_reason}; delete keys or compact, or add disk space"
             rejections.setdefault(position, error_result(DISK_FULL, message))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, rejections)
+
+
+def _needs_no_space(submission: Submission) -> bool:
+    command = submission.WhichOneof("command")
+    return _stores_nothing(submission.txn) if command == "txn" else command in FREEING_COMMANDS
+
+
+def _stores_nothing(txn: Txn) -> bool:
+    """Return whether both branches of `txn` only read or free space. Kubernetes, for example,
+    deletes every object with such a txn.
+    """
+    for operation in (*txn.success, *txn.failure):
+        kind = operation.WhichOneof("operation")
+        if kind == "txn":
+            if not _stores_nothing(operation.txn):
+                return False
+        elif kind != "range" and kind not in FREEING_COMMANDS:
+            return False
+    return True
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:

@@ -185,7 +185,29 @@ def test_full_disk_admits_only_commands_that_free_space(command: str) -> None:
     admitted = admit_batch(encoded(submission), disk_full="there are 7 free bytes")
     refused_for_space = codes(admitted) == [DISK_FULL]
     otherwise_admitted = not admit_batch(encoded(submission)).rejections
-    assert refused_for_space == (otherwise_admitted and command not in FREEING_COMMANDS)
+    needs_space = command not in {*FREEING_COMMANDS, "txn"}  # an empty txn stores nothing
+    assert refused_for_space == (otherwise_admitted and needs_space)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize(
+    ("operation", "expected"),
+    [
+        (wire.Operation(range=wire.Range(key=b"b")), []),
+        (wire.Operation(delete_range=wire.DeleteRange(key=b"b", range_end=b"c")), []),
+        (wire.Operation(put=wire.Put(key=b"b")), [DISK_FULL]),
+        (wire.Operation(increment=wire.Increment(key=b"b")), [DISK_FULL]),
+        (wire.Operation(lease_grant=wire.LeaseGrant(ttl_ms=10_000)), [DISK_FULL]),
+    ],
+)
+def test_full_disk_admits_only_txns_that_store_nothing(
+    operation: wire.Operation, expected: list[int], is_nested: bool
+) -> None:
+    if is_nested:
+        operation = wire.Operation(txn=wire.Txn(success=[operation]))
+    txn = wire.Txn(success=[wire.Operation(delete=wire.Delete(key=b"a"))], failure=[operation])
+    admitted = admit_batch(encoded(Submission(txn=txn)), disk_full="there are 7 free bytes")
+    assert codes(admitted) == expected
 
 
 def packed(config: Config, *sizes: int) -> list[int]:
