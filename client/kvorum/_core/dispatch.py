@@ -495,6 +495,9 @@ class Dispatcher:
                 # Sessions do not store these errors, so another copy may have been applied, for
                 # example before the user lost the permission.
                 self.pending.fail(call, response_lost(call, error.message))
+            case wire.LIMIT_EXCEEDED if _is_session_full(call, error):
+                call.start_over(error)  # the new attempt acknowledges the results received so far
+                self._retries.add(call, error, now)
             case wire.UNAUTHENTICATED:
                 # Auth was enabled or the password changed. A new stream logs in again.
                 link.unwanted = True
@@ -573,6 +576,11 @@ class Dispatcher:
             route.rejections.pop(link, None)
             if route.target is link:
                 route.search(now)
+
+
+def _is_session_full(call: Request, error: wire.Error) -> bool:
+    """Return whether `call` was rejected because concurrent writes had large results."""
+    return "session_bytes_max" in error.message and not call.promise.done()
 
 
 def _is_optimistic(call: Request) -> bool:

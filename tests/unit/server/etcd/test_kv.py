@@ -239,6 +239,15 @@ async def test_txn_returns_values_that_exceed_one_page_together(tmp_path):
         assert sizes == [600_000] * 2
 
 
+async def test_concurrent_txns_with_large_results_all_succeed(tmp_path):
+    async with serving(tmp_path, session_bytes_max=100_000) as served:
+        (name,) = await fill(served, 1, bytes(30_000))
+        request = pb.TxnRequest(success=[get(key=name), put(b"count")])
+        calls = [served.etcd.Txn(request, timeout=60) for _ in range(30)]
+        await asyncio.gather(*calls, served.etcd.Put(pb.PutRequest(key=b"small"), timeout=60))
+        assert (await served.kv.get("count")).version == 30
+
+
 async def test_several_partitions_need_a_tag(tmp_path):
     async with serving(tmp_path, partitions=2) as served:
         status, message = await failure(served.etcd.Put(pb.PutRequest(key=b"a")))
