@@ -116,6 +116,11 @@ class Config:
         "Additional host names (NAME,...) at which browsers may open the dashboard, such as the "
         "name of a proxy. The nodes' own names are always allowed.",
     )
+    dashboard_editing: str = _option(
+        "off",
+        "Whether this node's dashboard can create, change and delete keys, within the permissions "
+        "of the logged-in user: off or on.",
+    )
 
     etcd_tag: str = _option(
         "",

@@ -77,6 +77,7 @@ GROUPS: Mapping[str, str] = {
 CHOICES: Mapping[str, tuple[str, ...]] = {
     "consensus": PROTOCOLS,
     "peer_transport": ("frames", "grpc"),
+    "dashboard_editing": ("off", "on"),
     "tls_client_certificates": ("required", "optional"),
     "tls_plain": ("refused", "accepted"),
     "log_level": ("debug", "info", "warning", "error"),

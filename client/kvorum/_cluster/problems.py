@@ -43,9 +43,11 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
         for problem in problems_of(await kv.cluster_status()):
             print(problem.severity, problem.text, problem.remedy)
     """
+    # Replacing a member changes the membership of its groups, which requires their quorums.
+    can_replace = not groups_without_quorum(cluster)
     found = [
-        *_of_members(cluster),
-        *_of_groups(cluster),
+        *_of_members(cluster, can_replace),
+        *_of_groups(cluster, can_replace),
         *(problem for node in cluster.nodes for problem in _of_node(node)),
         *_of_connections(cluster.nodes),
         *_of_zones(cluster),
@@ -70,16 +72,22 @@ def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
     return {one.identity: one for one in members if not one.expected}
 
 
-def _of_members(cluster: ClusterStatus) -> Iterator[Problem]:
+def groups_without_quorum(cluster: ClusterStatus) -> set[int]:
+    """Return the ids of the replication groups in which too few voters respond for a quorum."""
+    return {group for group, state, _ in _voters(cluster) if len(state.alive) < state.needed}
+
+
+def _of_members(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     reasons = dict(cluster.unreachable)
     answering = {node.identity for node in cluster.nodes}
     for member in members_of(cluster).values():
         if member.identity not in answering and not member.leaving:
             reason = reasons.pop(member.address, f"{member.address} gives no status")
+            replace = f", or 'kvorum member replace {member.name}' if it is lost"
             yield Problem(
                 "warning",
                 f"{member.name} does not answer{_since(member, cluster.nodes)}: {reason}",
-                f"start it again, or 'kvorum member replace {member.name}' if it is lost",
+                f"start it again{replace if can_replace else ''}",
             )
     for reason in reasons.values():
         yield Problem("warning", reason, "")
@@ -99,14 +107,12 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
     return ""
 
 
-def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
-    """Yield a `Problem` for groups that have no leader or quorum, or that would lose their quorum
-    after one more failure. Affected groups with the same voters are reported together.
+def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, bool]]:
+    """Yield each replication group's id, its voters, and whether a node reports that it leads the
+    group.
     """
     members = members_of(cluster)
     answering = {node.identity for node in cluster.nodes}
-    leaderless: dict[Voters, list[int]] = defaultdict(list)
-    fragile: dict[Voters, list[int]] = defaultdict(list)
     for group, replicas in _replicas(cluster.nodes).items():
         newest = max(replicas, key=lambda replica: (replica.term, replica.log_last))
         voters = [one.identity for one in newest.replicas if one.role != "learner"]
@@ -115,9 +121,20 @@ def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
         needed = max(newest.write_quorum, newest.election_quorum)
         state = Voters(tuple(sorted(names.values())), alive, needed)
         is_led = any(one.role == "leader" and one.term == newest.term for one in replicas)
-        if not is_led or len(alive) < needed:  # an isolated leader may still report that role
+        yield group, state, is_led
+
+
+def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
+    """Yield a `Problem` for groups that have no leader or quorum, or that would lose their quorum
+    after one more failure. Affected groups with the same voters are reported together.
+    """
+    leaderless: dict[Voters, list[int]] = defaultdict(list)
+    fragile: dict[Voters, list[int]] = defaultdict(list)
+    for group, state, is_led in _voters(cluster):
+        # An isolated leader may still report that role.
+        if not is_led or len(state.alive) < state.needed:
             leaderless[state].append(group)
-        elif len(alive) == needed < len(voters):
+        elif len(state.alive) == state.needed < len(state.names):
             fragile[state].append(group)
     for state, groups in leaderless.items():
         yield _leaderless(state, groups)
@@ -127,7 +144,7 @@ def _of_groups(cluster: ClusterStatus) -> Iterator[Problem]:
             "warning",
             f"one more failure stops writes to {_partitions(groups)}: "
             f"only {_listed(state.alive)} of {len(state.names)} voters respond",
-            f"restart {_listed(missing, 'or')}, or replace it",
+            f"restart {_listed(missing, 'or')}{', or replace it' if can_replace else ''}",
         )
 
 

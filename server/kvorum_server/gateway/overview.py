@@ -1,7 +1,6 @@
-"""Builds the dashboard's JSON: the cluster overview and the keys under a prefix.
+"""Builds the dashboard's cluster overview.
 
-Each node reports its own status, which needs no quorum. Keys are read from any replica, because the
-page must also work without a leader.
+Each node reports its own status, so the overview needs no quorum.
 """
 
 import asyncio
@@ -12,7 +11,6 @@ from kvorum import (
     AsyncClient,
     ClusterStatus,
     GroupStatus,
-    Item,
     KvorumError,
     NodeStatus,
     PeerStatus,
@@ -20,11 +18,11 @@ from kvorum import (
     TransactionInfo,
     problems_of,
 )
+from kvorum._cluster.problems import groups_without_quorum
 
 CATALOG_GROUP = 0
 STATUS_SECONDS = 1.0
 """The timeout for a node's status."""
-TEXT_LENGTH_MAX = 200
 TOKENS = 1 << 64
 
 Json = dict[str, Any]
@@ -66,8 +64,9 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     answering = {node.identity: node for node in status.nodes}
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}
+    without_quorum = groups_without_quorum(status)
     nodes = [
-        _node(member, answering.get(identity))
+        _node(member, answering.get(identity), without_quorum)
         for identity, member in members.items()
         if not member.expected
     ]
@@ -80,7 +79,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
             for one in problems_of(status)
         ],
         "nodes": sorted(nodes, key=lambda node: str(node["name"])),
-        "partitions": _partitions(status.nodes, members),
+        "partitions": _partitions(status.nodes, members, without_quorum),
         "transactions": None
         if transactions is None
         else [
@@ -96,14 +95,21 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     }
 
 
-def _node(member: PeerStatus, node: NodeStatus | None) -> Json:
+def _state(node: NodeStatus, without_quorum: set[int]) -> str:
+    if any(one.group in without_quorum for one in node.groups):
+        return "no quorum"
+    return "up" if all(one.leader for one in node.groups) else "no leader"
+
+
+def _node(member: PeerStatus, node: NodeStatus | None, without_quorum: set[int]) -> Json:
     known: Json = {"name": member.name, "address": member.address, "zone": member.zone}
     if node is None:
-        return {**known, "answers": False}
+        return {**known, "answers": False, "state": "not responding"}
     groups = [one for one in node.groups if one.group != CATALOG_GROUP]
     return {
         **known,
         "answers": True,
+        "state": _state(node, without_quorum),
         "version": node.version,
         "leads": sum(one.role == "leader" for one in groups),
         "holds": len(groups),
@@ -127,7 +133,9 @@ def _node(member: PeerStatus, node: NodeStatus | None) -> Json:
     }
 
 
-def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> list[Json]:
+def _partitions(
+    nodes: Sequence[NodeStatus], members: dict[int, PeerStatus], without_quorum: set[int]
+) -> list[Json]:
     """Return each partition with its replicas and its range of key hashes. The range is given as
     fractions of the whole hash space.
     """
@@ -137,6 +145,7 @@ def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> 
         for one in node.groups:
             if one.group in replicas:
                 replicas[one.group].append(one)
+    responding = {node.name for node in nodes}
     found = []
     for part in table:
         newest = max(
@@ -150,45 +159,10 @@ def _partitions(nodes: Sequence[NodeStatus], members: dict[int, PeerStatus]) -> 
                 "partition": part.group,
                 "from": part.token_first / TOKENS,
                 "to": (part.token_last + 1) / TOKENS,
-                "leader": leader.leader if leader else "",
+                "leader": leader.leader if leader and part.group not in without_quorum else "",
                 "nodes": sorted(names),
+                "down": sorted(set(names) - responding),
                 "revision": max((one.revision for one in replicas[part.group]), default=0),
             }
         )
     return found
-
-
-# --- Keys ---
-
-
-async def keys_with(client: AsyncClient, prefix: str, limit: int) -> Json:
-    """Return the first `limit` keys with `prefix`, and whether there are more."""
-    items = [
-        item
-        async for item in client.scan(
-            prefix=prefix, limit=limit + 1, max_staleness=0, timeout=STATUS_SECONDS
-        )
-    ]
-    return {"items": [item_as_text(item) for item in items[:limit]], "more": len(items) > limit}
-
-
-def item_as_text(item: Item) -> Json:
-    """Return an item for display, with a long value truncated."""
-    return {
-        "id": item.key.hex(),
-        "key": as_text(item.key),
-        "value": as_text(item.value[: 4 * TEXT_LENGTH_MAX])[:TEXT_LENGTH_MAX],
-        "bytes": len(item.value),
-        "revision": item.mod_revision,
-        "version": item.version,
-        "lease": bool(item.lease),
-    }
-
-
-def as_text(data: bytes) -> str:
-    """Decode bytes for display, in the same way as the CLI.
-
-    >>> as_text("naïve".encode()), as_text(b"\\xff\\x00")
-    ('naïve', '\\\\xff\\x00')
-    """
-    return data.decode("utf-8", "backslashreplace")

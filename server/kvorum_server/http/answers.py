@@ -19,6 +19,7 @@ def raise_http_error(status: int, reason: str) -> NoReturn:
         400: web.HTTPBadRequest,
         401: web.HTTPUnauthorized,
         403: web.HTTPForbidden,
+        409: web.HTTPConflict,
         415: web.HTTPUnsupportedMediaType,
         503: web.HTTPServiceUnavailable,
     }

@@ -5,6 +5,7 @@ It shows what the viewer is permitted to see. With auth enabled, the viewer logs
 stores the token.
 """
 
+from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from importlib import resources
@@ -12,24 +13,42 @@ from importlib import resources
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from kvorum import AsyncClient, InvalidRequest, KvorumError, PermissionDenied, Unauthenticated
+from kvorum import (
+    AsyncClient,
+    Compacted,
+    Conflict,
+    InvalidRequest,
+    KvorumError,
+    LimitExceeded,
+    PermissionDenied,
+    Unauthenticated,
+)
 from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRejected, Logins
-from kvorum_server.gateway.overview import cluster_overview, keys_with
+from kvorum_server.config import Config
+from kvorum_server.gateway import key_browser
+from kvorum_server.gateway.overview import Json, cluster_overview
+from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.http.answers import POLICY, raise_http_error
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
 
+SCRIPTS = (
+    "api bytes charts cluster dashboard dom editor format key keys leases links login nodes "
+    "partitions poller recipes view vendor/uPlot.iife.min"
+)
 FILES = {
     "/": ("index.html", "text/html"),
-    "/dashboard.css": ("dashboard.css", "text/css"),
-    "/dashboard.js": ("dashboard.js", "text/javascript"),
     "/icon.svg": ("icon.svg", "image/svg+xml"),
+    **{f"/{name}.css": (f"{name}.css", "text/css") for name in ("dashboard", "vendor/uPlot.min")},
+    **{f"/{name}.js": (f"{name}.js", "text/javascript") for name in SCRIPTS.split()},
 }
 KEYS_MAX = 1000
+INT64_MAX = (1 << 63) - 1
 
 Client = Callable[[RemoteCaller], AbstractAsyncContextManager[AsyncClient]]
+ApiHandler = Callable[[web.Request, AsyncClient], Awaitable[Json]]
 
 
 class Dashboard:
@@ -42,12 +61,15 @@ class Dashboard:
     def __init__(
         self,
         client: Client,
+        config: Config,
         *,
         guard: CallGuard,
         logins: Logins,
         hosts: Callable[[], Iterable[str]],
     ) -> None:
         self._client = client
+        self._is_editable = config.dashboard_editing == "on"
+        self._value_bytes_max = config.value_bytes_max
         self._guard = guard
         self._logins = logins
         self._hosts = hosts
@@ -56,8 +78,15 @@ class Dashboard:
         """Return the dashboard's routes."""
         return [
             *(web.get(path, self._same_origin(self._file)) for path in FILES),
-            web.get("/api/cluster", self._same_origin(self._cluster)),
-            web.get("/api/keys", self._same_origin(self._keys)),
+            web.get("/api/cluster", self._api(self._cluster)),
+            web.get("/api/keys", self._api(self._keys)),
+            web.get("/api/key", self._api(self._key)),
+            web.put("/api/key", self._api(self._write)),
+            web.delete("/api/key", self._api(self._write)),
+            web.get("/api/history", self._api(_history)),
+            web.get("/api/recipes", self._api(_recipes)),
+            web.get("/api/leases", self._api(_leases)),
+            web.get("/api/lease", self._api(_lease)),
             web.post("/login", self._same_origin(self._login)),
             web.post("/logout", self._same_origin(self._logout)),
         ]
@@ -115,37 +144,115 @@ class Dashboard:
 
     # --- Data ---
 
-    async def _cluster(self, request: web.Request) -> web.Response:
-        caller = caller_of(request)
-        identity = self._guard.identity(caller)
-        async with self._client(caller) as client:
-            denial = self._guard.denial(identity, "members")
-            answer = await _with_http_errors(cluster_overview(client, denial))
-            answer["user"] = "" if identity is None else identity.name
-            return web.json_response(answer, headers=POLICY)
+    def _api(self, handler: ApiHandler) -> Handler:
+        """Wrap `handler` to run with the caller's permissions and to respond with JSON."""
 
-    async def _keys(self, request: web.Request) -> web.Response:
-        try:
-            limit = int(request.query.get("limit", "100"))
-        except ValueError:
-            limit = 0
-        if not 1 <= limit <= KEYS_MAX:
-            raise web.HTTPBadRequest(text=f"limit must be a number from 1 to {KEYS_MAX}\n")
-        async with self._client(caller_of(request)) as client:
-            prefix = request.query.get("prefix", "")
-            return web.json_response(
-                await _with_http_errors(keys_with(client, prefix, limit)), headers=POLICY
+        async def handle(request: web.Request) -> web.Response:
+            try:
+                async with self._client(caller_of(request)) as client:
+                    body = await handler(request, client)
+            except (InvalidRequest, LimitExceeded, Compacted) as error:
+                raise_http_error(400, str(error))
+            except Unauthenticated as error:
+                raise_http_error(401, str(error))
+            except PermissionDenied as error:
+                raise_http_error(403, str(error))
+            except Conflict as error:
+                raise_http_error(409, str(error))
+            except KvorumError as error:
+                raise_http_error(503, str(error))
+            # Values may be secrets, which must not stay in the browser's disk cache.
+            return web.json_response(body, headers={**POLICY, "Cache-Control": "no-store"})
+
+        return self._same_origin(handle)
+
+    async def _cluster(self, request: web.Request, client: AsyncClient) -> Json:
+        identity = self._guard.identity(caller_of(request))
+        overview = await cluster_overview(client, self._guard.denial(identity, "members"))
+        return {**overview, "user": "" if identity is None else identity.name}
+
+    async def _keys(self, request: web.Request, client: AsyncClient) -> Json:
+        page = await key_browser.list_keys(
+            client,
+            _bytes(request, "prefix_base64") or request.query.get("prefix", "").encode(),
+            _bytes(request, "delimiter_base64"),
+            _bytes(request, "after_base64"),
+            _integer(request, "limit", 1, KEYS_MAX, default="100"),
+        )
+        return {**page, "editable": self._is_editable}
+
+    async def _key(self, request: web.Request, client: AsyncClient) -> Json:
+        key, revision = _bytes(request, "key_base64"), _integer(request, "revision", 0, default="0")
+        return {**await key_browser.read_key(client, key, revision), "editable": self._is_editable}
+
+    async def _write(self, request: web.Request, client: AsyncClient) -> Json:
+        """Write or delete a key if it is still at the revision that the request names.
+
+        Other sites cannot send this request: a browser first asks for permission to send a
+        cross-origin PUT or DELETE, which the node never grants.
+        """
+        if not self._is_editable:
+            raise_http_error(
+                403, "the dashboard is read-only; start the node with --dashboard-editing on"
             )
+        key = _bytes(request, "key_base64")
+        if request.method == "DELETE":
+            return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
+        revision = _integer(request, "revision", 0)
+        try:
+            value = await request.clone(client_max_size=self._value_bytes_max + 1).read()
+        except web.HTTPRequestEntityTooLarge:
+            raise_http_error(
+                400,
+                f"the value is larger than {self._value_bytes_max} bytes; shorten it, or raise the "
+                "server option value_bytes_max",
+            )
+        return await key_browser.write_key(client, key, value, revision)
 
 
-async def _with_http_errors(answer: Awaitable[dict[str, object]]) -> dict[str, object]:
+async def _history(request: web.Request, client: AsyncClient) -> Json:
+    return await key_browser.read_history(client, _bytes(request, "key_base64"))
+
+
+async def _recipes(request: web.Request, client: AsyncClient) -> Json:
+    view = request.query.get("view", "locks")
+    if view not in KINDS:
+        raise_http_error(400, f"the parameter view is {view!r}; use one of {', '.join(KINDS)}")
+    name, after = _bytes(request, "name_base64"), _bytes(request, "after_base64")
+    return await list_recipes(client, view, name, after)
+
+
+async def _leases(request: web.Request, client: AsyncClient) -> Json:
+    after = _integer(request, "after") if "after" in request.query else None
+    return await key_browser.list_leases(client, after)
+
+
+async def _lease(request: web.Request, client: AsyncClient) -> Json:
+    return await key_browser.read_lease(client, _integer(request, "lease"))
+
+
+def _bytes(request: web.Request, name: str) -> bytes:
+    """Decode the base64 query parameter `name`. Return empty bytes if it is missing."""
     try:
-        return await answer
-    except InvalidRequest as error:
-        raise_http_error(400, str(error))
-    except Unauthenticated as error:
-        raise_http_error(401, str(error))
-    except PermissionDenied as error:
-        raise_http_error(403, str(error))
-    except KvorumError as error:
-        raise_http_error(503, str(error))
+        return b64decode(request.query.get(name, ""), altchars=b"-_", validate=True)
+    except ValueError:
+        raise_http_error(400, f"the parameter {name} is invalid; encode it as URL-safe base64")
+
+
+def _integer(
+    request: web.Request,
+    name: str,
+    lowest: int = -INT64_MAX - 1,
+    highest: int = INT64_MAX,
+    *,
+    default: str = "",
+) -> int:
+    """Return the query parameter `name` as an integer. Raise HTTP error 400 if it is invalid."""
+    text = request.query.get(name, default)
+    try:
+        number = int(text)
+    except ValueError:
+        number = lowest - 1
+    if not lowest <= number <= highest:
+        raise_http_error(400, f"{name} is {text!r}; give an integer from {lowest} to {highest}")
+    return number

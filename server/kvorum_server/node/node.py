@@ -290,7 +290,9 @@ class Node:
     def _make_http(self, guard: CallGuard, logins: Logins) -> HttpServer:
         self._health = Health(self.core.manager, lambda: bool(self.core.member.joins))
         checks = self._health.checks
-        dashboard = Dashboard(self.gateway.client, guard=guard, logins=logins, hosts=self._hosts)
+        dashboard = Dashboard(
+            self.gateway, self.config, guard=guard, logins=logins, hosts=self._hosts
+        )
         calls = ApiCalls(self.config)
         etcd = JsonGateway(
             self.etcd, self.config, calls=calls, guard=guard, checks=checks, hosts=self._hosts

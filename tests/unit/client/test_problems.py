@@ -63,6 +63,14 @@ def test_lost_quorum_names_missing_nodes() -> None:
     assert remedy.startswith("start n1 or n3 again")
 
 
+def test_member_replace_is_advised_only_with_a_quorum() -> None:
+    def remedies(*nodes: NodeStatus) -> str:
+        return "; ".join(problem.remedy for problem in problems_of(ClusterStatus(nodes, ())))
+
+    assert "kvorum member replace n3" in remedies(node(1), node(2))
+    assert "replace" not in remedies(node(1))
+
+
 def test_quorum_without_leader_is_reported_as_no_leader() -> None:
     followers = [node(identity) for identity in (2, 3)]
     assert messages_of(*followers)[0].startswith(

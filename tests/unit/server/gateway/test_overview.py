@@ -1,9 +1,9 @@
-"""The cluster overview and key listing that the dashboard receives."""
+"""The cluster overview that the dashboard receives."""
 
 from dataclasses import replace
 
-from kvorum import Activity, ClusterStatus, Item, Partition, TransactionInfo
-from kvorum_server.gateway.overview import TEXT_LENGTH_MAX, item_as_text, overview_of
+from kvorum import Activity, ClusterStatus, Partition, TransactionInfo
+from kvorum_server.gateway.overview import overview_of
 from tests.unit.client.test_problems import node
 
 HALF = 1 << 63
@@ -41,11 +41,18 @@ def test_in_doubt_transactions_are_listed_or_unknown() -> None:
     assert (told["id"], told["partitions"], told["locks"]) == ("ab", (1, 2), 4)
 
 
-def test_long_value_is_truncated_and_reports_size() -> None:
-    shown = item_as_text(Item(b"\xff", b"x" * 10_000, 1, 2, 3))
-    assert shown["key"] == "\\xff"
-    assert len(shown["value"]) == TEXT_LENGTH_MAX
-    assert shown["bytes"] == 10_000
+def test_dead_replica_is_listed_as_down() -> None:
+    first = replace(node(1), partitions=(Partition(1, 0, 2 * HALF - 1, "", ()),))
+    found = overview_of(ClusterStatus((first, node(2)), ()), ())
+    assert [one["state"] for one in found["nodes"]] == ["up", "up", "not responding"]
+    assert [(one["leader"], one["down"]) for one in found["partitions"]] == [("n1", ["n3"])]
+
+
+def test_isolated_leader_is_shown_without_quorum() -> None:
+    first = replace(node(1), partitions=(Partition(1, 0, 2 * HALF - 1, "", ()),))
+    found = overview_of(ClusterStatus((first,), ()), None)
+    assert found["nodes"][0]["state"] == "no quorum"
+    assert [(one["leader"], one["down"]) for one in found["partitions"]] == [("", ["n2", "n3"])]
 
 
 def test_unreachable_cluster_has_empty_overview() -> None:

@@ -1,0 +1,165 @@
+"""Reads and writes keys and leases for the dashboard.
+
+Keys and values are sent as base64, and the browser formats them. Lease ids are sent as strings,
+because JavaScript rounds large integers.
+"""
+
+from base64 import b64encode
+from contextlib import suppress
+
+from kvorum import (
+    AsyncClient,
+    Conflict,
+    DeadlineExceeded,
+    Delete,
+    Item,
+    LeaseInfo,
+    LevelEntry,
+    Unavailable,
+)
+from kvorum._operations import prefix_end
+from kvorum_server.gateway.overview import Json
+
+READ_SECONDS = 2.0
+"""The timeout of one read. It is short, so that the page stays usable without a quorum."""
+PREVIEW_BYTES = 200
+ROWS_MAX = 100
+"""The maximum number of versions, leases or keys of a lease in one response."""
+
+
+def encode(data: bytes) -> str:
+    """Return `data` in base64."""
+    return b64encode(data).decode()
+
+
+def preview(value: bytes) -> Json:
+    """Return the JSON fields with the first bytes of `value` and its total size."""
+    return {"preview_base64": encode(value[:PREVIEW_BYTES]), "bytes": len(value)}
+
+
+async def list_keys(
+    client: AsyncClient, prefix: bytes, delimiter: bytes, after: bytes, limit: int
+) -> Json:
+    """Return up to `limit` keys with `prefix` that sort after `prefix + after`, from any replica.
+
+    Keys that contain `delimiter` after the prefix are combined into one entry, unless `delimiter`
+    is empty.
+    """
+    last = prefix + after if after else None
+    if delimiter:
+        level = client.list_level(
+            prefix, delimiter, after=last, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS
+        )
+        rows = [_row(entry) async for entry in level]
+    else:
+        end = prefix_end(prefix) if prefix.strip(b"\xff") else None
+        start = prefix if last is None else last + b"\x00"
+        items = client.scan(start, end, limit=limit + 1, max_staleness=0, timeout=READ_SECONDS)
+        rows = [_row(LevelEntry(item.key, item)) async for item in items]
+    return {"items": rows[:limit], "more": len(rows) > limit}
+
+
+def _row(entry: LevelEntry) -> Json:
+    row: Json = {"key_base64": encode(entry.key), "is_prefix": entry.is_prefix}
+    if (item := entry.item) is None:
+        return row
+    text = item.value[: 4 * PREVIEW_BYTES].decode("utf-8", "backslashreplace")
+    return {
+        **row,
+        **preview(item.value),
+        "revision": item.mod_revision,
+        "version": item.version,
+        "lease": bool(item.lease),
+        # The page does not use these three fields, but scripts written for release 0.2 may.
+        "id": item.key.hex(),
+        "key": item.key.decode("utf-8", "backslashreplace"),
+        "value": text[:PREVIEW_BYTES],
+    }
+
+
+async def read_key(client: AsyncClient, key: bytes, revision: int) -> Json:
+    """Return `key` with its whole value and TTL, at `revision` or, if that is 0, as it is now.
+
+    If no leader responds, read from any replica and set ``stale`` in the result.
+    """
+    is_stale = False
+    try:
+        item = await client.get(key, revision=revision, timeout=READ_SECONDS)
+    except (Unavailable, DeadlineExceeded):
+        is_stale = True
+        item = await client.get(key, revision=revision, max_staleness=0, timeout=READ_SECONDS)
+    if item is None:
+        return {"item": None, "stale": is_stale}
+    fields = {
+        "value_base64": encode(item.value),
+        "revision": item.mod_revision,
+        "create_revision": item.create_revision,
+        "version": item.version,
+        "lease": str(item.lease or ""),
+        "ttl": await _ttl_of(client, item) if item.lease and not is_stale else None,
+    }
+    return {"item": fields, "stale": is_stale}
+
+
+async def _ttl_of(client: AsyncClient, item: Item) -> Json | None:
+    with suppress(Unavailable, DeadlineExceeded):
+        info = await client.lease_info(item.lease, of_key=item.key, timeout=READ_SECONDS)
+        return None if info is None else _lease(info)
+    return None
+
+
+async def read_history(client: AsyncClient, key: bytes) -> Json:
+    """Return the latest puts and deletes of `key`, newest first, and whether there are more."""
+    events = await client.history(key, limit=ROWS_MAX + 1, timeout=READ_SECONDS)
+    rows = [{"revision": one.revision, "kind": one.kind, **preview(one.value)} for one in events]
+    return {"events": rows[:ROWS_MAX], "more": len(rows) > ROWS_MAX}
+
+
+async def write_key(client: AsyncClient, key: bytes, value: bytes | None, revision: int) -> Json:
+    """Set `key` to `value` and keep its TTL, or delete the key if `value` is None.
+
+    Raise Conflict unless the key was last written at `revision`. 0 means that it must not exist.
+    """
+    if value is None:
+        unchanged = client.mod_revision(key) == revision
+        result = await client.txn(when=[unchanged], then=[Delete(key)])
+        if result.succeeded:
+            return {"revision": result.revision}
+    else:
+        expected = Item(key, b"", 0, revision, 0) if revision else None
+        with suppress(Conflict):
+            written = await client.compare_and_set(key, value, expected=expected, keep_ttl=True)
+            return {"revision": written.revision}
+    if not revision:
+        raise Conflict(
+            "the key already exists; choose another name, or open the key to edit it", None
+        )
+    raise Conflict(
+        f"nothing was written, because the key was changed or deleted after revision {revision}; "
+        "cancel, review the current value and edit again",
+        None,
+    )
+
+
+async def list_leases(client: AsyncClient, after: int | None) -> Json:
+    """Return a page of the leases whose id is greater than `after`, or the first page for None."""
+    leases = await client.leases(timeout=READ_SECONDS)
+    later = [one for one in leases if after is None or one.id > after]
+    return {"leases": [_lease(one) for one in later[:ROWS_MAX]], "more": len(later) > ROWS_MAX}
+
+
+async def read_lease(client: AsyncClient, lease: int) -> Json:
+    """Return the TTL and the first keys of the lease with the id `lease`."""
+    info = await client.lease_info(lease, timeout=READ_SECONDS)
+    if info is None:
+        return {"lease": None}
+    return {"lease": {**_lease(info), "keys_base64": list(map(encode, info.keys[:ROWS_MAX]))}}
+
+
+def _lease(info: LeaseInfo) -> Json:
+    return {
+        "id": str(info.id),
+        "ttl_seconds": info.ttl,
+        "remaining_seconds": info.remaining,
+        "key_count": info.key_count,
+    }

@@ -1,0 +1,123 @@
+"""Reads the state of locks, elections and queues from their internal keys, for the dashboard.
+
+All reads use the viewer's permissions. A listing requires permission to read all keys, and a single
+lock, election or queue requires permission to read its name. Any replica may respond.
+"""
+
+import asyncio
+
+from kvorum import AsyncClient, Item
+from kvorum._operations import RecipeKey
+from kvorum._recipes.contender import participant
+from kvorum._recipes.queue import Keys
+from kvorum._recipes.recipe import recipe_prefix
+from kvorum_server.auth.subjects import subject_of
+from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
+from kvorum_server.gateway.overview import Json
+
+KINDS = {
+    "locks": ("lock", "read_write_lock", "semaphore"),
+    "elections": ("election",),
+    "queues": ("queue",),
+}
+"""The kinds of objects on each page of the dashboard, in the order of their keys."""
+NAMES_MAX = 20
+ENTRIES_MAX = 10
+"""The number of clients or jobs that are shown per object."""
+
+
+async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:
+    """Return a page of the locks, elections or queues that are in use; `view` is a key of KINDS.
+
+    If `name` is not empty, return only objects with that name. `after` is empty for the first page,
+    and otherwise the decoded ``next_base64`` of the previous page.
+    """
+    found: list[tuple[str, RecipeKey]] = []
+    for kind in KINDS[view]:
+        stem = RecipeKey(b"\x00%s\x00" % kind.encode())
+        if name:
+            found.append((kind, recipe_prefix(kind, name)))
+        elif len(found) <= NAMES_MAX and (after < stem or after.startswith(stem)):
+            level = client.list_level(
+                stem,
+                b"\x00",
+                after=RecipeKey(after) if after > stem else None,
+                limit=NAMES_MAX + 1 - len(found),
+                keys_only=True,
+                max_staleness=0,
+                timeout=READ_SECONDS,
+            )
+            found += [(kind, RecipeKey(entry.key)) async for entry in level]
+    page = found[:NAMES_MAX]
+    recipes = await asyncio.gather(*(_describe(client, kind, prefix) for kind, prefix in page))
+    return {
+        "recipes": [one for one in recipes if one["count"] or one.get("consumers")],
+        "next_base64": encode(page[-1][1]) if len(found) > NAMES_MAX else None,
+    }
+
+
+async def _describe(client: AsyncClient, kind: str, prefix: RecipeKey) -> Json:
+    name, _ = subject_of(prefix, b"")
+    if kind == "queue":
+        state = await _queue(client, Keys(prefix))
+    else:
+        entries = await _contenders(client, kind, prefix)
+        state = {"count": await _count(client, prefix), "entries": entries}
+    return {"kind": kind, "name_base64": encode(name), **state}
+
+
+async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list[Json]:
+    """Return the first clients that hold or wait for a lock or leadership, in order of arrival."""
+    modes = {"": prefix}
+    if kind == "read_write_lock":
+        modes = {"read": prefix + b"read/", "write": prefix + b"write/"}
+    entries = [
+        {**_entry(item), "mode": mode, "lease": str(item.lease)}
+        for mode, keys in modes.items()
+        for item in await _first_items(client, keys)
+    ]
+    entries.sort(key=lambda entry: entry["token"])
+    only_readers = True
+    for index, entry in enumerate(entries):
+        only_readers = only_readers and entry["mode"] == "read"
+        if index == 0 or only_readers:
+            entry["state"] = "leader" if kind == "election" else "holding"
+        else:
+            # Only a semaphore's clients know its number of permits.
+            entry["state"] = "holding or waiting" if kind == "semaphore" else "waiting"
+    return entries[:ENTRIES_MAX]
+
+
+async def _queue(client: AsyncClient, keys: Keys) -> Json:
+    """Return a queue's oldest jobs, and its numbers of jobs, running jobs and waiting consumers."""
+    jobs = []
+    for payload in await _first_items(client, keys.payload):
+        job = payload.key.removeprefix(keys.payload)
+        held, deliveries = keys.held + job, keys.deliveries + job
+        items = await client.get_many([held, deliveries], max_staleness=0, timeout=READ_SECONDS)
+        claim, counter = items[held], items[deliveries]
+        state = {
+            "state": "waiting" if claim is None else "running",
+            "lease": "" if claim is None else str(claim.lease),
+            "deliveries": 0 if counter is None else int(counter.value),
+        }
+        jobs.append(_entry(payload) | state)
+    return {
+        "count": await _count(client, keys.job),
+        "running": await _count(client, keys.held),
+        "consumers": await _count(client, keys.consumer),
+        "entries": jobs,
+    }
+
+
+def _entry(item: Item) -> Json:
+    return {"token": participant(item.key, item.value).token, **preview(item.value)}
+
+
+async def _first_items(client: AsyncClient, prefix: bytes) -> list[Item]:
+    items = client.scan(prefix=prefix, limit=ENTRIES_MAX, max_staleness=0, timeout=READ_SECONDS)
+    return [item async for item in items]
+
+
+async def _count(client: AsyncClient, prefix: bytes) -> int:
+    return await client.count(prefix=prefix, max_staleness=0, timeout=READ_SECONDS)

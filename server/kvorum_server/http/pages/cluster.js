@@ -1,0 +1,70 @@
+// Polls the cluster overview, and shows its problems, nodes, partitions and transactions.
+
+import { request } from "./api.js";
+import { byId, element, table, update } from "./dom.js";
+import { duration, integer } from "./format.js";
+import { showLogin } from "./login.js";
+import { showNodes } from "./nodes.js";
+import { showPartitions } from "./partitions.js";
+import { poll } from "./poller.js";
+
+const TIMEOUT_MS = 5000;
+
+let latest = { nodes: [] };
+let updatedAt = Date.now();
+
+/** Show `problems`. Each `remedy` is a string or an array of elements and strings. */
+function showProblems(problems) {
+  const lines = problems.map(({ severity, text, remedy }) =>
+    element("li", { class: severity }, element("b", {}, severity), text,
+      ...(remedy.length ? [element("p", {}, ...[remedy].flat())] : [])));
+  update(byId("problems"), ...(lines.length ? lines : [element("li", {}, "No problems found.")]));
+}
+
+function transactionTable({ transactions, transactions_refusal: denial }) {
+  if (transactions === null) return denial || "Unavailable while a partition has no leader.";
+  if (!transactions.length) return "None.";
+  return table(["transaction", "outcome", "age", "partitions", ">locks"], transactions.map((one) => [
+    element("code", {}, one.id), one.outcome, duration(one.age_seconds), one.partitions.join(" "),
+    integer(one.locks),
+  ]));
+}
+
+function show(cluster) {
+  [latest, updatedAt] = [cluster, Date.now()];
+  showLogin(false);
+  byId("logout").hidden = !cluster.user;
+  byId("about").textContent = cluster.cluster
+    ? `cluster ${cluster.cluster.slice(0, 8)} · ${cluster.protocol} · feature level ${cluster.level}`
+    : "not in a cluster yet";
+  byId("age").textContent = "";
+  byId("cluster").className = "";
+  showProblems(cluster.problems);
+  showNodes(cluster.nodes);
+  showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
+  update(byId("transactions"), transactionTable(cluster));
+}
+
+function fail(error) {
+  if (error.status === 401) return showLogin(true);
+  if (error.status === 403) {
+    showLogin(false);
+    byId("logout").hidden = false;
+    byId("cluster").className = "denied";
+    return showProblems([{ severity: "note", text: `The cluster's status is hidden: ${error.message}.`, remedy: "" }]);
+  }
+  byId("age").textContent = `last updated ${duration((Date.now() - updatedAt) / 1000)} ago`;
+  byId("cluster").className = "stale";
+  showNodes(latest.nodes.map((node) => ({ ...node, state: "unknown", answers: false })));
+  const others = latest.nodes.filter((node) => node.answers && node.address !== location.host)
+    .flatMap(({ address }) => [" ", element("a", { href: `${location.protocol}//${address}/` }, address)]);
+  return showProblems([{
+    severity: "critical",
+    text: `${location.host}, which served this page, is not responding.`,
+    remedy: others.length ? ["Try another node:", ...others] : "",
+  }]);
+}
+
+/** Start polling, and return a stop function. */
+export const pollCluster = () =>
+  poll({ load: () => request("api/cluster", {}, { signal: AbortSignal.timeout(TIMEOUT_MS) }), show, fail });

@@ -1,0 +1,38 @@
+// Builds DOM elements. User data is always inserted as text, never as markup.
+
+const SVG = "http://www.w3.org/2000/svg";
+
+export const byId = (id) => document.getElementById(id);
+
+/** Create an element with attributes and children. Strings are inserted as text. */
+export function element(name, attributes = {}, ...children) {
+  const made = name.startsWith("svg:")
+    ? document.createElementNS(SVG, name.slice(4))
+    : document.createElement(name);
+  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
+  made.append(...children);
+  return made;
+}
+
+/** Replace the children of `parent` only if they differ, which preserves focus and selection. */
+export function update(parent, ...children) {
+  const now = element("div", {}, ...children);
+  if (parent.innerHTML !== now.innerHTML) parent.replaceChildren(...now.childNodes);
+}
+
+/** Create a table from arrays of cell contents. A column whose name starts with ">" is numeric. */
+export function table(columns, rows, className = "") {
+  const style = (index) => (columns[index].startsWith(">") ? { class: "number" } : {});
+  const heads = columns.map((name, index) =>
+    element("th", { scope: "col", ...style(index) }, name.replace(">", "")));
+  const lines = rows.map((cells) =>
+    element("tr", {}, ...cells.map((cell, index) => element("td", style(index), ...[cell].flat()))));
+  return element("table", { class: className },
+    element("thead", {}, element("tr", {}, ...heads)), element("tbody", {}, ...lines));
+}
+
+/** Return the `dt` and `dd` elements for the entries of the object `facts`. */
+export const definitions = (facts) => Object.entries(facts).flatMap(([name, value]) =>
+  [element("dt", {}, name), element("dd", {}, ...[value].flat())]);
+
+export const note = (...children) => element("span", { class: "pale" }, ...children);

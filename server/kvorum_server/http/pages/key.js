@@ -1,0 +1,88 @@
+// The view of one key: its whole value, TTL and history.
+
+import { request } from "./api.js";
+import { escape, preview, toBase64Url, toIndentedJson, toPlainText, unescape } from "./bytes.js";
+import { byId, definitions, element, note, table, update } from "./dom.js";
+import { editor } from "./editor.js";
+import { duration, integer, size } from "./format.js";
+import { breadcrumbs } from "./keys.js";
+import { link } from "./links.js";
+import { openView } from "./view.js";
+
+/** Return the name of the format in which `value` is shown, and its text in that format. */
+function formatted(value) {
+  const json = toIndentedJson(value);
+  if (json !== null) return ["JSON, indented", json];
+  const text = toPlainText(value);
+  return text === null ? ["escaped", escape(value)] : ["text", text];
+}
+
+function ttlOf(item, isOldVersion) {
+  if (!item.lease) return "none";
+  const lease = link("leases", { lease: item.lease }, `lease ${item.lease}`);
+  if (item.ttl === null || isOldVersion) return lease;
+  return [`${duration(item.ttl.remaining_seconds)} left of ${duration(item.ttl.ttl_seconds)}, `, lease];
+}
+
+/** Create the history section. It loads on request, because a node must search all retained changes. */
+function historySection(parameters, query) {
+  const button = element("button", {}, "Show history");
+  const versions = element("div", { id: "history" });
+  button.addEventListener("click", async () => {
+    update(versions, "Loading …");
+    try {
+      const { events, more } = await request("api/history", query);
+      const rows = events.map((one) => (one.kind === "put"
+        ? [link("key", { ...parameters, revision: one.revision }, integer(one.revision)), element("div", { class: "clamp" }, ...preview(one))]
+        : [integer(one.revision), note("deleted")]));
+      update(versions, rows.length ? table([">revision", "value"], rows, "history") : "No retained versions.",
+        element("p", {}, note(more ? "kvorum history lists the older versions." : "Compaction discards old versions.")));
+    } catch (error) {
+      update(versions, element("p", { class: "failure" }, `Cannot load the history: ${error.message}.`));
+    }
+  });
+  return element("section", {}, element("h2", {}, "History"), button, versions);
+}
+
+export function openKey(parameters) {
+  const { delimiter, revision = 0 } = parameters;
+  const key = unescape(parameters.key ?? "");
+  const query = { key_base64: toBase64Url(key) };
+  const edit = editor("Edit");
+  // The value has its own element, so that it keeps its scroll position while the TTL counts down.
+  const valueElement = element("pre", { id: "value", tabindex: "0", hidden: "" });
+  let shown = {};
+
+  const stop = openView({
+    fixed: [breadcrumbs(key, delimiter), edit.element],
+    load: () => request("api/key", { ...query, revision }),
+    render({ item, stale, editable }) {
+      valueElement.hidden = item === null;
+      const notes = [
+        ...(stale ? [element("p", { class: "failure" }, "No leader responded, so this may be out of date.")] : []),
+        ...(revision ? [element("p", {}, `This is the key at revision ${revision}. `,
+          link("key", { ...parameters, revision: undefined }, "Show the current value"))] : []),
+      ];
+      if (item === null) {
+        edit.offer(null);
+        return [...notes, "This key does not exist."];
+      }
+      if (shown.revision !== item.revision) {
+        const value = atob(item.value_base64);
+        const [format, text] = formatted(value);
+        shown = { key, value, format, revision: item.revision };
+        valueElement.textContent = text;
+      }
+      edit.offer(editable && !revision ? shown : null);
+      return [...notes, element("dl", { class: "facts" }, ...definitions({
+        revision: integer(item.revision),
+        created: `at revision ${integer(item.create_revision)}`,
+        version: integer(item.version),
+        TTL: ttlOf(item, Boolean(revision)),
+        value: `${size(shown.value.length)}, ${shown.format}`,
+      }))];
+    },
+  });
+  byId("view").append(valueElement, historySection(parameters, query));
+  return stop;
+}

@@ -1,0 +1,52 @@
+// The list of leases, and the view of one lease with its keys.
+
+import { request } from "./api.js";
+import { escape, nameElement } from "./bytes.js";
+import { definitions, element, note, table } from "./dom.js";
+import { duration, integer } from "./format.js";
+import { link, pager } from "./links.js";
+import { openView, searchForm } from "./view.js";
+
+// Each request reads all leases of the cluster.
+const INTERVAL_MS = 10_000;
+
+function keyCell(encoded) {
+  const key = atob(encoded);
+  // The internal keys of locks and queues start with a zero byte, and have no view of their own.
+  const name = key.startsWith("\0") ? nameElement(key) : link("key", { key: escape(key) }, nameElement(key));
+  return [element("div", { class: "clamp" }, name)];
+}
+
+function details({ lease }) {
+  if (lease === null) return ["This lease does not exist. It has expired or was revoked."];
+  const omitted = lease.key_count - lease.keys_base64.length;
+  return [
+    element("dl", { class: "facts" }, ...definitions({
+      TTL: duration(lease.ttl_seconds), remaining: duration(lease.remaining_seconds), keys: integer(lease.key_count),
+    })),
+    table(["key"], lease.keys_base64.map(keyCell)),
+    ...(omitted > 0 ? [element("p", {}, note(`and ${integer(omitted)} more`))] : []),
+  ];
+}
+
+function listing({ leases, more }, parameters) {
+  const rows = leases.map((one) => [
+    link("leases", { lease: one.id }, element("code", {}, one.id)),
+    duration(one.ttl_seconds), duration(one.remaining_seconds), integer(one.key_count),
+  ]);
+  return [
+    rows.length ? table(["lease", ">TTL", ">remaining", ">keys"], rows) : "No leases.",
+    pager("leases", parameters, more ? leases.at(-1).id : null),
+  ];
+}
+
+export function openLeases(parameters) {
+  const { lease = "", after = "" } = parameters;
+  return openView({
+    fixed: [searchForm("leases", { lease })],
+    deniedHint: "Enter the id of a lease whose keys you may read.",
+    interval: INTERVAL_MS,
+    load: () => (lease ? request("api/lease", { lease }) : request("api/leases", after ? { after } : {})),
+    render: (result) => (lease ? details(result) : listing(result, parameters)),
+  });
+}

@@ -1,0 +1,109 @@
+"""The dashboard's API for keys, leases, locks and queues, on a real node."""
+
+import asyncio
+import contextlib
+from base64 import b64decode
+from pathlib import Path
+
+import aiohttp
+
+from kvorum import AsyncClient
+from kvorum_server.gateway.key_browser import PREVIEW_BYTES, ROWS_MAX, encode
+from kvorum_server.gateway.recipe_browser import NAMES_MAX, list_recipes
+from tests.kit.cluster import eventually
+from tests.kit.local_node import local_node
+
+KEY = f"/api/key?key_base64={encode(b'key')}"
+
+
+async def test_writes_are_rejected_by_default(tmp_path: Path) -> None:
+    async with (
+        local_node(tmp_path) as node,
+        AsyncClient(node.config.listen) as kv,
+        aiohttp.ClientSession(f"http://{node.config.listen}") as http,
+    ):
+        revision = (await kv.put("key", "x" * 10_000)).revision
+        for method in ("PUT", "DELETE"):
+            response = await http.request(method, f"{KEY}&revision={revision}")
+            assert response.status == 403
+            assert "--dashboard-editing on" in await response.text()
+        (row,) = (await (await http.get("/api/keys?prefix=k")).json())["items"]
+        assert (row["key"], row["value"], row["bytes"]) == ("key", "x" * PREVIEW_BYTES, 10_000)
+
+
+async def test_write_requires_same_origin_and_current_revision(tmp_path: Path) -> None:
+    async with (
+        local_node(tmp_path, dashboard_editing="on", value_bytes_max=1000) as node,
+        AsyncClient(node.config.listen) as kv,
+        aiohttp.ClientSession(f"http://{node.config.listen}") as http,
+    ):
+        revision = (await kv.put("key", "old", ttl=600)).revision
+        before, current = await kv.get("key"), f"{KEY}&revision={revision}"
+        for method in ("PUT", "DELETE"):
+            for path, headers, status in (
+                (current, {"Origin": "http://other.example"}, 403),
+                (current, {"Origin": "null"}, 403),
+                (current, {"Host": "other.example"}, 403),
+                (f"{KEY}&revision={revision + 1}", {}, 409),
+                (KEY, {}, 400),
+                ("/api/key?key_base64=*&revision=1", {}, 400),
+                ("/api/key?revision=1", {}, 400),
+            ):
+                response = await http.request(method, path, headers=headers, data=b"new")
+                assert response.status == status, (method, path, await response.text())
+        assert (await http.put(f"{KEY}&revision=0")).status == 409
+        assert (await http.put(current, data=b"x" * 2000)).status == 400
+        for method in ("POST", "OPTIONS"):
+            assert (await http.request(method, current)).status == 405
+        assert await kv.get("key") == before
+
+        assert (await http.put(current, data=b"x" * 1000)).status == 200
+        item = (await (await http.get(KEY)).json())["item"]
+        assert (b64decode(item["value_base64"]), item["ttl"]["ttl_seconds"]) == (b"x" * 1000, 600)
+
+
+async def test_leases_are_listed_in_pages(tmp_path: Path) -> None:
+    async with (
+        local_node(tmp_path) as node,
+        AsyncClient(node.config.listen) as kv,
+        aiohttp.ClientSession(f"http://{node.config.listen}") as http,
+    ):
+        ids = sorted(await asyncio.gather(*(kv.grant_lease(600) for _ in range(ROWS_MAX + 1))))
+        first = await (await http.get("/api/leases")).json()
+        last = await (await http.get(f"/api/leases?after={first['leases'][-1]['id']}")).json()
+        assert [int(one["id"]) for one in first["leases"] + last["leases"]] == ids
+        assert (first["more"], last["more"]) == (True, False)
+
+
+async def test_locks_of_all_kinds_are_listed_in_pages_with_their_holders(tmp_path: Path) -> None:
+    async with (
+        local_node(tmp_path) as node,
+        AsyncClient(node.config.listen) as kv,
+        contextlib.AsyncExitStack() as held,
+    ):
+        shared, semaphore = kv.read_write_lock("shared"), kv.semaphore("pool", permits=2)
+        plain = [kv.lock(f"lock {index}") for index in range(NAMES_MAX + 1)]
+        for lock in (*plain, shared.read(), semaphore.permit()):
+            await held.enter_async_context(lock)
+        others = []
+        for count, lock in enumerate((shared.read(), shared.write(), shared.read()), 2):
+            others.append(asyncio.create_task(lock.acquire()))
+
+            async def has_queued(count: int = count) -> bool:
+                found = await list_recipes(kv, "locks", b"shared", b"")
+                return bool(found["recipes"][0]["count"] == count)
+
+            await eventually(has_queued, "the client is in the lock's queue")
+        first = await list_recipes(kv, "locks", b"", b"")
+        last = await list_recipes(kv, "locks", b"", b64decode(first["next_base64"]))
+        for task in others:
+            task.cancel()
+        await asyncio.wait(others)
+    assert (len(first["recipes"]), last["next_base64"]) == (NAMES_MAX, None)
+    assert [one["kind"] for one in last["recipes"]] == ["lock", "read_write_lock", "semaphore"]
+    assert [(one["mode"], one["state"]) for one in last["recipes"][1]["entries"]] == [
+        ("read", "holding"),
+        ("read", "holding"),
+        ("write", "waiting"),
+        ("read", "waiting"),
+    ]
