@@ -36,7 +36,7 @@ HOSTILE_KEYS = (
     "photo\u202egnp.exe".encode(),
     "\u05e9\u05dc\u05d5\u05dd 1 \U0001f600".encode(),
     b"%41+&#?=",
-    b"w" * 4000,
+    b"w" * 8000,
 )
 PATIENCE_MS = 1000 * PATIENCE_SECONDS
 
@@ -194,6 +194,8 @@ async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> Non
             await page.get_by_label("Value").fill("edited")
             await page.get_by_role("button", name="Save").click()
             await expect(page.locator("#value")).to_have_text("edited")
+            await page.get_by_role("button", name="Show history").click()
+            await expect(page.locator("#history")).to_contain_text("for the team")
             await page.goto(f"{site}#/keys?prefix=team/")
             await page.get_by_role("button", name="New key").click()
             await page.get_by_label("Key", exact=True).fill("other")

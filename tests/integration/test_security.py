@@ -141,7 +141,18 @@ def test_every_row_of_the_access_table_is_covered() -> None:
 
 # --- HTTP ---
 
-PATHS = ("/livez", "/readyz", "/metrics", "/api/cluster", "/api/keys", "/v1/openapi.json", "/")
+READING_PATHS = ("/api/keys", "/api/key", "/api/history", "/api/recipes")
+PATHS = (
+    *READING_PATHS,
+    "/api/lease",
+    "/livez",
+    "/readyz",
+    "/metrics",
+    "/api/cluster",
+    "/api/leases",
+    "/v1/openapi.json",
+    "/",
+)
 
 
 def fetch(
@@ -166,9 +177,10 @@ def test_each_http_path_enforces_its_permission(
 ) -> None:
     codes = {"": 200, "UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403}
     wanted = codes[expected(REQUIREMENTS[path], user)]
-    if path == "/api/keys" and user not in ("", "backup", "root"):
+    if path in READING_PATHS and user not in ("", "backup", "root"):
         wanted = 403  # open to any user, but these have no read permission
-    status, text, _ = fetch(guarded, path, Authorization=f"Bearer {tokens[user]}")
+    target = f"{path}?key_base64=a2V5&lease=1"
+    status, text, _ = fetch(guarded, target, Authorization=f"Bearer {tokens[user]}")
     assert (status, path) == (wanted, path), text
 
 

@@ -128,6 +128,18 @@ class Gateway:
         with self._clients.using(identity) as client, on_behalf_of(self._origin(caller)):
             yield client
 
+    @contextlib.asynccontextmanager
+    async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
+        """Yield a temporary ``AsyncClient`` that acts as the caller's user and can watch keys on
+        this node. The shared client from ``client`` sends watches only to other nodes.
+        """
+        client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
+        try:
+            with on_behalf_of(self._origin(caller)):
+                yield client
+        finally:
+            await client.close()
+
     def begin_shutdown(self) -> None:
         """End all watches, because they would never finish. Callers resume on another node."""
         self.streams.begin_shutdown()
@@ -140,13 +152,15 @@ class Gateway:
 
     # --- Clients ---
 
-    def _create_client(self, identity: Identity | None) -> NodeClient:
+    def _create_client(
+        self, identity: Identity | None, local_methods: tuple[str, ...] = (SESSION,)
+    ) -> NodeClient:
         async def dial(address: str, method: str) -> Dialled:
             # The token is issued for each connection, because the signing key may have changed.
             token = self._guard.token(client.user)
             if address in (self._address, self._node.clients.hello().address):
-                if method == SESSION:
-                    return self._open_local_stream(token)
+                if method in local_methods:
+                    return self._open_local_stream(method, token)
                 if method == WATCH:
                     raise StreamBroken(
                         "this node cannot serve the watch at the moment; try another node"
@@ -156,11 +170,12 @@ class Gateway:
         client = NodeClient(self._address, dial, identity, self._randomness)
         return client
 
-    def _open_local_stream(self, token: str) -> LocalStream:
+    def _open_local_stream(self, method: str, token: str) -> LocalStream:
         caller = dataclasses.replace(self._own_caller, token=token)
-        if error := self._guard.authorize(SESSION, caller):
+        if error := self._guard.authorize(method, caller):
             raise StreamBroken(error.message)
-        return LocalStream(self._node.sessions.open(caller))
+        streams = self._node.sessions if method == SESSION else self._node.watches
+        return LocalStream(streams.open(caller))
 
     def _origin(self, caller: RemoteCaller) -> str:
         return format_origin(caller) if self._level() >= ORIGIN_LEVEL else ""

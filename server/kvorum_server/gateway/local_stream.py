@@ -7,19 +7,20 @@ from collections.abc import Callable
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.clients.client_streams import BadFrame, TooManyStreams
 from kvorum_server.clients.request_streams import RequestStream
+from kvorum_server.clients.watch_streams import WatchStream
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.status import Status
 
 
 class LocalStream:
-    """An in-process ``KV/Session`` stream from the gateway's client to its own node.
+    """An in-process ``KV/Session`` or ``KV/Watch`` stream from the gateway to its own node.
 
     It implements the client library's ``Stream`` interface.
     """
 
     is_full = False
 
-    def __init__(self, stream: RequestStream) -> None:
+    def __init__(self, stream: RequestStream | WatchStream) -> None:
         self._loop = asyncio.get_running_loop()
         self._stream = stream
         self._frames: deque[bytes] = deque()

@@ -26,6 +26,7 @@ from kvorum import (
 from kvorum_server.clients.logins import TOKEN_SECONDS, LoginRejected, Logins
 from kvorum_server.config import Config
 from kvorum_server.gateway import key_browser
+from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.http.answers import POLICY, raise_http_error
@@ -54,20 +55,19 @@ ApiHandler = Callable[[web.Request, AsyncClient], Awaitable[Json]]
 class Dashboard:
     """Serves the dashboard's page, login and JSON API.
 
-    ``client`` returns a kvorum client that acts for a caller. ``hosts`` returns the host names at
-    which the page may be opened.
+    ``hosts`` returns the host names at which the page may be opened.
     """
 
     def __init__(
         self,
-        client: Client,
+        gateway: Gateway,
         config: Config,
         *,
         guard: CallGuard,
         logins: Logins,
         hosts: Callable[[], Iterable[str]],
     ) -> None:
-        self._client = client
+        self._gateway = gateway
         self._is_editable = config.dashboard_editing == "on"
         self._value_bytes_max = config.value_bytes_max
         self._guard = guard
@@ -83,7 +83,7 @@ class Dashboard:
             web.get("/api/key", self._api(self._key)),
             web.put("/api/key", self._api(self._write)),
             web.delete("/api/key", self._api(self._write)),
-            web.get("/api/history", self._api(_history)),
+            web.get("/api/history", self._api(_history, self._gateway.watching_client)),
             web.get("/api/recipes", self._api(_recipes)),
             web.get("/api/leases", self._api(_leases)),
             web.get("/api/lease", self._api(_lease)),
@@ -144,12 +144,16 @@ class Dashboard:
 
     # --- Data ---
 
-    def _api(self, handler: ApiHandler) -> Handler:
-        """Wrap `handler` to run with the caller's permissions and to respond with JSON."""
+    def _api(self, handler: ApiHandler, client_for: Client | None = None) -> Handler:
+        """Wrap `handler` to run with the caller's permissions and to respond with JSON.
+
+        `client_for` provides the handler's client. The default is the user's shared client.
+        """
+        client_for = client_for or self._gateway.client
 
         async def handle(request: web.Request) -> web.Response:
             try:
-                async with self._client(caller_of(request)) as client:
+                async with client_for(caller_of(request)) as client:
                     body = await handler(request, client)
             except (InvalidRequest, LimitExceeded, Compacted) as error:
                 raise_http_error(400, str(error))

@@ -60,6 +60,8 @@ async def test_write_requires_same_origin_and_current_revision(tmp_path: Path) -
         assert (await http.put(current, data=b"x" * 1000)).status == 200
         item = (await (await http.get(KEY)).json())["item"]
         assert (b64decode(item["value_base64"]), item["ttl"]["ttl_seconds"]) == (b"x" * 1000, 600)
+        history = await (await http.get(KEY.replace("/key", "/history"))).json()
+        assert [one["bytes"] for one in history["events"]] == [1000, 3]
 
 
 async def test_leases_are_listed_in_pages(tmp_path: Path) -> None:
