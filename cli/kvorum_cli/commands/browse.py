@@ -51,7 +51,10 @@ def ls(prefix: str, delimiter: bytes, limit: int | None, after: str | None) -> N
     which ends with the delimiter. Keys are escaped as in 'kvorum scan'.
     """
     if after and not after.startswith(prefix):
-        raise click.UsageError("--after must start with PREFIX; give a line of the last listing")
+        raise click.UsageError(
+            "the value of --after must start with PREFIX; "
+            "pass the last line that the previous listing printed"
+        )
     stem, last = os.fsencode(prefix), os.fsencode(after or "")
 
     async def print_entries(client: AsyncClient) -> None:

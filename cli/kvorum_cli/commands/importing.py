@@ -169,9 +169,11 @@ def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
         )
     result = new + key[len(old) :]
     if not result or result[0] == 0:
-        problem = "start with a zero byte, which is reserved" if result else "be empty"
+        problem = "starts with a reserved zero byte" if result else "is empty"
         raise InputError(
-            line, f"the imported key would {problem}; remove the entry, or use --add-prefix"
+            line,
+            f"the key cannot be imported because it {problem}; "
+            "remove the entry, or use --add-prefix",
         )
     return result
 

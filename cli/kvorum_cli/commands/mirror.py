@@ -126,7 +126,8 @@ def _check_options(options: Mapping[str, Any]) -> None:
         if getattr(chosen, field) is not None:
             name = field.replace("_", "-")
             raise click.UsageError(
-                f"--{name} does not name a side; use --source-{name} or --destination-{name}"
+                f"--{name} is ambiguous because a mirror connects to two clusters; "
+                f"use --source-{name} or --destination-{name}"
             )
     for field in ("endpoints", "namespace", "transport", "balancing"):
         if getattr(chosen, field) is not None:
@@ -139,7 +140,9 @@ def _unescaped(word: str) -> bytes:
 
 
 def _side_of(name: str, options: Mapping[str, Any]) -> Side:
-    """Return the settings of the side `name`, and prompt for its password if necessary."""
+    """Return the connection settings of the mirror's source or destination cluster. `name` is
+    "source" or "destination". Prompt for the password if necessary.
+    """
     try:
         scheme, endpoints = parse_endpoints(options[name])
     except ValueError as error:
@@ -150,7 +153,9 @@ def _side_of(name: str, options: Mapping[str, Any]) -> Side:
     try:
         tls = Tls(TlsFiles(*paths)).files if any(paths) or scheme == "https" else None
     except TlsError as error:
-        raise click.UsageError(f"TLS options of the {name}: {error}") from None
+        raise click.UsageError(
+            f"the TLS options of the {name} cluster are invalid: {error}"
+        ) from None
     user, file, password = options[f"{name}_user"], options[f"{name}_password_file"], None
     if user:
         prompt = f"Password of {user} in the {name}"

@@ -105,7 +105,9 @@ class Node:
         try:
             self._process.wait(WAIT_SECONDS)
         except subprocess.TimeoutExpired:
-            raise self._error(f"did not exit in {WAIT_SECONDS:g} seconds; use kill()") from None
+            raise self._error(
+                f"node {self.name} did not exit in {WAIT_SECONDS:g} seconds; use kill()"
+            ) from None
 
     def restart(self) -> None:
         """Kill the node if it is running, start it again, and wait until it responds.
@@ -171,11 +173,14 @@ class Node:
         while self._status() is None:
             with suppress(subprocess.TimeoutExpired):
                 code = self._process.wait(POLL_SECONDS)
-                raise self._error(f"exited with code {code} during startup; its log has the cause")
+                raise self._error(
+                    f"node {self.name} exited with code {code} during startup; "
+                    "see its log below for the cause"
+                )
             if time.monotonic() > deadline:
                 raise self._error(
-                    f"did not respond in {WAIT_SECONDS:g} seconds; check its log and the "
-                    "machine's load"
+                    f"node {self.name} did not respond in {WAIT_SECONDS:g} seconds; "
+                    "check its log and the machine's load"
                 )
 
     def _status(self) -> NodeStatus | None:
@@ -196,4 +201,4 @@ class Node:
         return "\n".join([f"--- log of {self.name} ---", *self.log.splitlines()[-LOG_LINES_SHOWN:]])
 
     def _error(self, problem: str) -> ClusterError:
-        return ClusterError(f"node {self.name} {problem}\n{self._log_tail()}")
+        return ClusterError(f"{problem}\n{self._log_tail()}")

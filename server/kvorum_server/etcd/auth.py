@@ -313,7 +313,8 @@ class AuthService:
         return catalog.accounts
 
     async def _change(self, context: Context, command: wire.Submission) -> None:
-        """Apply `command` to the accounts, and wait briefly until this node enforces the change.
+        """Apply `command`, which changes a user or a role. Then wait briefly until this node
+        enforces the change.
 
         etcd's clients do not retry a rejected login, so a change must be in effect on return.
         """

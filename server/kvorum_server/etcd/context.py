@@ -55,7 +55,9 @@ class Exchange(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The state of one call. ``client`` acts as the caller's user, so its permissions apply."""
+    """The state of one call of etcd's API. ``client`` sends requests to the cluster with the
+    permissions of the user who made the call.
+    """
 
     exchange: Exchange
     requester: Requester
@@ -106,7 +108,9 @@ class Context:
 
 
 def whole_result(arm: str | None) -> Decoder[wire.Result]:
-    """Return a decoder that accepts a Result whose field `arm` is set, and leaves it unchanged."""
+    """Return a decoder that returns the whole ``wire.Result`` message instead of one field. `arm`
+    names the ``oneof`` field that must be set in that message.
+    """
     assert arm is not None, "the request is empty"
     return Decoder(arm, lambda result: result)
 

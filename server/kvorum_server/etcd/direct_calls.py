@@ -26,7 +26,7 @@ TXN: Final = whole_result("txn")
 
 
 class Binding:
-    """The state that one user's direct calls of one method on one connection share.
+    """The state that is shared by all calls of one gRPC method by one user on one connection.
 
     ``open_task`` returns the handler that serves a call in a task instead.
     """
@@ -39,7 +39,7 @@ class Binding:
         self.open_task = open_task
 
     def hand_over(self, call: Call, message: bytes) -> None:
-        """Serve the request `message` of `call` in a task."""
+        """Serve `call` in an asyncio task instead of in callbacks. `message` is its request."""
         handler = call.handler = self.open_task(call)
         handler.received(message)
 
@@ -84,11 +84,13 @@ class RangeCall(DirectRead):
         return RangeCall(self._binding, self._call)
 
     def succeeded(self, result: bytes) -> None:
-        """Respond with `result`, the encoded Result from this node's replica."""
+        """Send the gRPC response for `result`, a serialized ``wire.Result`` from this node."""
         self.set_result(wire.Result.FromString(result))
 
     def set_result(self, response: Any) -> None:
-        """Convert `response`, the Result of the query, and send it."""
+        """Convert `response`, the ``wire.Result`` of a read of one key, to etcd's ``RangeResponse``
+        and send that to the client.
+        """
         keyspace, found, converted = self._binding.keyspace, response.get, etcd.RangeResponse()
         if self._request is not None:
             keyspace.observe(self._request.route)
@@ -138,7 +140,9 @@ class WriteCall(DirectWrite):
         self._send_response(wire.Result.FromString(result))
 
     def set_result(self, response: Any) -> None:
-        """Convert `response`, the Result of a command that the client library sent, and send it."""
+        """Convert `response`, the ``wire.Result`` of a put or a txn, to etcd's format and send it
+        to the client.
+        """
         if self._request is not None:
             self._binding.keyspace.observe(self._request.route)
         self._send_response(response)

@@ -82,8 +82,9 @@ class ElectionService:
             sent = await self._follow(context, leader, revision)
 
     async def _follow(self, context: Context, leader: etcd.KeyValue, after: int) -> etcd.KeyValue:
-        """Send the values of `leader` after the revision `after`, until its key is deleted or the
-        history is compacted. Return its last value.
+        """Send the client each value that the election leader's key `leader` gets after the
+        revision `after`. Stop when the key is deleted or its history is compacted, and return the
+        last state of the key.
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:
@@ -102,7 +103,9 @@ async def _send_leader(context: Context, leader: etcd.KeyValue, revision: int) -
 
 
 def _txn_for_leader(request: etcd.ProclaimRequest | etcd.ResignRequest) -> etcd.TxnRequest:
-    """Return a txn that succeeds only if the key in ``request.leader`` still exists."""
+    """Return a txn that succeeds only if the election leader's key, which ``request.leader``
+    identifies, still exists.
+    """
     if not request.HasField("leader"):
         raise EtcdError(MISSING_LEADER_KEY)
     txn, leader = etcd.TxnRequest(), request.leader

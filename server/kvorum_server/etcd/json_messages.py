@@ -110,7 +110,7 @@ def parse_request(kind: type[Message], text: bytes) -> Message:
         document = _known_fields(json.loads(text.decode()), message.DESCRIPTOR)
         return json_format.ParseDict(document, message)
     except RecursionError:
-        raise invalid_json("it is nested too deeply") from None
+        raise invalid_json("the request body is nested too deeply") from None
     except (ValueError, TypeError, OverflowError, json_format.ParseError) as error:
         # The cause is at the end of the message, which may quote lone surrogates.
         raise invalid_json(str(error)[-300:].encode(errors="replace").decode()) from None
@@ -122,7 +122,7 @@ def _known_fields(document: object, descriptor: Any) -> dict[str, Any]:
     ``json_format`` can skip unknown fields too, but it then also skips misspelled enum names.
     """
     if not isinstance(document, dict):
-        raise invalid_json(f"expected an object for {descriptor.name}")
+        raise invalid_json(f"expected an object for {descriptor.name}, but found another JSON type")
     known: dict[str, Any] = {}
     for field in descriptor.fields:
         value = document.get(field.name, document.get(field.json_name))

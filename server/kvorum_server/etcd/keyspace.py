@@ -24,7 +24,8 @@ RESERVED_KEY: Final = kvorum_failure(
 
 
 class Keyspace:
-    """Converts between etcd's keys and the stored ones, and fills in response headers.
+    """Converts between the keys that etcd's clients use and the keys that kvorum stores, which may
+    have a prefix. Also fills in etcd's response headers.
 
     Raise EtcdError if the node has not joined a cluster yet, or if the cluster has several
     partitions and `tag` is empty.
@@ -89,7 +90,9 @@ class Keyspace:
     # --- Headers ---
 
     def observe(self, route: Route) -> None:
-        """Record the term and the revision that other nodes have reported through `route`."""
+        """Update the Raft term and the revision that response headers report. `route` holds the
+        latest values that this node has received from other nodes.
+        """
         self._term = max(self._term, route.term)
         self._revision = max(self._revision, route.revision)
 

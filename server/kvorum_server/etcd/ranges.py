@@ -26,7 +26,7 @@ class _MustRestart(Exception):
 
 
 class Reservation:
-    """The memory that one response may use while it is built. Close it before sending the response.
+    """Reserves memory while one range response is built. Call `close` before sending the response.
 
     A response that `can_restart` is discarded while its client is slow, so that it blocks no other
     call. Other responses wait for a limited time.
@@ -46,7 +46,9 @@ class Reservation:
         return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
-        """Wait until the response may have more than one page."""
+        """Wait for one of the node's limited slots for range reads of more than one page. Do
+        nothing if this response already has a slot.
+        """
         if not self._has_slot:
             await self._reader.medium_reads.acquire()
             self._has_slot = True
@@ -65,7 +67,9 @@ class Reservation:
                 return
 
     async def grow(self, range_bytes: int) -> None:
-        """Wait until the current range may have `range_bytes`. Raise EtcdError if it never may."""
+        """Wait until the node has memory for `range_bytes` bytes of the range that is being read.
+        Raise EtcdError if the whole response would exceed the maximum response size.
+        """
         size_bytes = self.finished_bytes + range_bytes
         if size_bytes > self._reader.response_bytes_max:
             reason = (
@@ -130,7 +134,9 @@ class RangeReader:
     async def _attempt(
         self, context: Context, request: etcd.RangeRequest, span: Span, reservation: Reservation
     ) -> etcd.RangeResponse | None:
-        """Read `span` and return the response. Return None if the read must start again."""
+        """Try once to read the key range `span`, and return the response. Return None if the caller
+        must retry, because memory is short or the revision was compacted during the read.
+        """
         response = etcd.RangeResponse()
         selection = Selection(request, response, context.keyspace)
         page = await _read_page(context, span, selection, is_stale=request.serializable)
@@ -154,7 +160,9 @@ class RangeReader:
         return response
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
-        """Add the `reads` that a txn's result does not contain to its response."""
+        """Perform the range `reads` that could not be served within a txn, such as reads of past
+        revisions. Add their keys to the txn's response.
+        """
         with closing(Reservation(self, context, can_restart=False)) as reservation:
             await reservation.start()
             for selection, spans in reads:
@@ -206,7 +214,9 @@ class RangeReader:
 async def _read_page(
     context: Context, span: Span, selection: Selection | None, *, is_stale: bool
 ) -> wire.RangeResult:
-    """Return the first page of `span` that `selection` needs, or its count if that is None."""
+    """Read the first page of the key range `span`, with the limit and order of `selection`. If
+    `selection` is None, only count the keys in the range.
+    """
     query = wire.Query(consistency=wire.Query.STALE if is_stale else wire.Query.LINEARIZABLE)
     query.range.key, query.range.range_end, query.range.revision = span
     if selection is None:
@@ -219,7 +229,9 @@ async def _read_page(
 async def _read_past_page(
     context: Context, span: Span, selection: Selection | None
 ) -> wire.RangeResult:
-    """Like ``_read_page``, but from any replica that has reached the revision of `span`."""
+    """Read the first page of the key range `span` at its past revision. Try a stale read first, and
+    use a linearizable read if the replica has not reached that revision.
+    """
     try:
         return await _read_page(context, span, selection, is_stale=True)
     except FutureRevision:

@@ -71,11 +71,15 @@ class Selection:
 
     @property
     def is_full(self) -> bool:
-        """Whether further keys of the range only need to be counted."""
+        """Whether the response has reached the request's limit, so that the remaining keys of the
+        range only need to be counted.
+        """
         return self._stops_at_limit and len(self._response.kvs) == self._limit
 
     def add_unread(self, count: int) -> None:
-        """Account for `count` keys that were not read, because the selection is full."""
+        """Add `count` to the response's key count, for keys that were not read because the
+        request's limit was reached.
+        """
         self._response.count += count
         self._response.more |= count > 0
 

@@ -19,11 +19,11 @@ class Span(NamedTuple):
     revision: int = 0
 
     def from_key(self, key: bytes, is_reverse: bool) -> "Span":
-        """Return the part of this span that a scan reads from `key` on."""
+        """Return the rest of this key range for a scan that continues at `key`, inclusive."""
         return self._replace(end=key + b"\x00") if is_reverse else self._replace(start=key)
 
     def after_key(self, key: bytes, is_reverse: bool) -> "Span":
-        """Return the part of this span that a scan reads after `key`."""
+        """Return the rest of this key range for a scan that continues after `key`."""
         return self._replace(end=key) if is_reverse else self._replace(start=key + b"\x00")
 
 
@@ -32,7 +32,8 @@ def _is_before(key: bytes, end: bytes) -> bool:
 
 
 def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
-    """Split `base` into consecutive spans. Those that overlap one of `others` get `revision`.
+    """Split the key range `base` into consecutive ranges at the bounds of the ranges `others`.
+    Parts inside one of `others` get `revision`; the remaining parts keep ``base.revision``.
 
     >>> [tuple(span) for span in overlay(Span(b"a", b"z", 1), [Span(b"c", b"d")], 2)]
     [(b'a', b'c', 1), (b'c', b'd', 2), (b'd', b'z', 1)]
@@ -54,7 +55,10 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
 
 
 class KnownCount(NamedTuple):
-    """A way to count a span: ``keys``, plus ``sign`` times the number of keys in ``gap``."""
+    """The number of keys in a range, derived from the cached count ``keys`` of a similar range.
+    ``gap`` is the difference between the two ranges. Its keys must still be counted, and then be
+    added (``sign`` is 1) or subtracted (``sign`` is -1).
+    """
 
     keys: int
     gap: Span | None = None
@@ -62,7 +66,7 @@ class KnownCount(NamedTuple):
 
 
 class CountCache:
-    """Remembers how many keys remained after recent pages.
+    """Caches the number of keys that remain in a range while a client reads it page by page.
 
     Every page of etcd's API reports the number of keys up to the end of the range, and counting
     them for each page would take quadratic time. A client that spreads its pages over several nodes
@@ -73,7 +77,9 @@ class CountCache:
         self._counts: OrderedDict[tuple[object, ...], tuple[Span, int]] = OrderedDict()
 
     def remember(self, user: object, span: Span, is_reverse: bool, count: int) -> None:
-        """Record that `span` has `count` keys, while `user` reads it in the given direction."""
+        """Cache `count`, the number of keys in the range `span` that `user` is reading in pages.
+        `is_reverse` is true if the pages are in descending key order.
+        """
         key = _cache_key(user, span, is_reverse)
         self._counts[key] = span, count
         self._counts.move_to_end(key)
@@ -81,7 +87,9 @@ class CountCache:
             self._counts.popitem(last=False)
 
     def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
-        """Return how to count `span` from the count of a span with the same far bound, if any."""
+        """Look up a cached key count for a range that ends where `span` ends, in scan order. Return
+        that count and the difference between the two ranges, or None if no count is cached.
+        """
         found = self._counts.get(_cache_key(user, span, is_reverse))
         if found is None:
             return None

@@ -46,8 +46,8 @@ class _WaitingContext(Context):
 
 
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
-    """Return the method that passes one request of type `kind` to `handler`, which may wait
-    indefinitely, and sends the message that it returns. The call counts as one watch.
+    """Wrap `handler` as a unary API method that may block indefinitely, such as ``Lock``. `kind` is
+    the type of the request. Each call counts against the limit on watches.
     """
 
     async def serve(context: Context) -> None:
@@ -78,7 +78,7 @@ def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A key in a queue, as of ``revision``."""
+    """The key of a client that holds or waits for a lock or a leadership, as of ``revision``."""
 
     key: bytes
     lease: int
@@ -107,7 +107,9 @@ class _NextEvents:
 
 
 class WaitQueues:
-    """Adds candidates to queues, and waits for changes of their keys."""
+    """Manages the queues of clients that wait for a lock or for the leadership of an election. Each
+    client is represented by one key.
+    """
 
     def __init__(self, node: LocalNode, kv: KvService, lease: LeaseService) -> None:
         self._node = node
@@ -165,7 +167,9 @@ class WaitQueues:
         return candidate
 
     async def _leave(self, context: Context, joined: Candidate) -> None:
-        """Delete the key of a call that has failed. `joined` is its state when the call began."""
+        """Remove a client from the queue of a lock or an election after its call has failed, by
+        deleting its key. `joined` is the state of that key when the call started.
+        """
         if not joined.predecessor and joined.create_revision < joined.revision:
             return  # an earlier call has made this lease the owner
         request = etcd.TxnRequest()

@@ -315,7 +315,9 @@ class WatchStream:
         self._has_paused.set()
 
     def reported(self, watcher: Watcher) -> None:
-        """Respond to the progress requests that were waiting only for `watcher`."""
+        """Record that the watch `watcher` has reported its progress. Respond to the client's
+        pending progress requests if no other watch still has to report.
+        """
         self._progress.reported(watcher)
 
     def failed(self, watcher: Watcher, error: KvorumError) -> None:

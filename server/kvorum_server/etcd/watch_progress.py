@@ -21,7 +21,9 @@ RETRY_SECONDS_MAX: Final = 0.25
 
 
 class ProgressRequests:
-    """Delays each response until all `watchers`, the live watches by id, are up to date."""
+    """Responds to the progress requests of one Watch stream, once all its watches are up to date.
+    `watchers` maps the id of each active watch to the watch.
+    """
 
     def __init__(
         self, watchers: Mapping[int, Watcher], responder: Responder, keyspace: Keyspace
@@ -38,14 +40,18 @@ class ProgressRequests:
         self._retry_seconds = RETRY_SECONDS_MIN
 
     def add(self) -> None:
-        """Handle a progress request of the client."""
+        """Register a progress request from the client, and query the progress of the stream's
+        watches unless a query is already pending.
+        """
         self._count = min(self._count + 1, RESPONSES_MAX)
         self._revision_min = self._keyspace.revision
         if not self._awaited and self._retry is None:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Stop waiting for `watcher`, because it has reported its progress or has ended."""
+        """Record that the watch `watcher` has reported its progress or has ended. If it was the
+        last one to do so, try to respond to the client's progress requests.
+        """
         if watcher in self._awaited:
             self._awaited.remove(watcher)
             if not self._awaited:
@@ -66,7 +72,9 @@ class ProgressRequests:
             self._respond()
 
     def _respond(self) -> None:
-        """Send the responses if the watches have a common revision, and otherwise poll again."""
+        """Respond to the pending progress requests with a revision that all watches have reached.
+        If a watch is still behind or the stream is full, check again later.
+        """
         watchers, store_revision = self._watchers.values(), self._keyspace.revision
         for watcher in watchers:
             watcher.subscription.refresh_positions()

@@ -73,7 +73,8 @@ class Buffers:
         self.total_bytes = 0
 
     def resize(self, watcher: "Watcher", size: int) -> bool:
-        """Record that `watcher` buffers `size` bytes. Return False if it must release them.
+        """Record that `watcher` now buffers `size` bytes of events. Return False if the node's
+        memory limit is exceeded and the watch must discard those events.
 
         The watch that has been buffering the longest may exceed the limit, so that it completes.
         """
@@ -150,7 +151,9 @@ class Watcher:
         return 0 if store_revision + 1 < revision == self._start_revision else revision - 1
 
     def tick(self) -> None:
-        """Prepare a progress notification if the watch wants them and was silent for two ticks."""
+        """Handle a tick of the periodic timer. Schedule a progress notification if the client has
+        requested such notifications and the watch has sent nothing for two ticks.
+        """
         self._quiet_ticks += 1
         if self._wants_progress and self._quiet_ticks >= 2:
             self._is_progress_due = True
@@ -170,7 +173,9 @@ class Watcher:
         return True
 
     def deliver(self, batch: EventBatch) -> None:
-        """Buffer `batch`. Its first event shows that all earlier revisions are complete."""
+        """Buffer the events in `batch`. Send the buffered events of earlier revisions, because no
+        more events can arrive for those revisions.
+        """
         first_revision = _revision_of(batch.events[0])
         self._batches.append(batch)
         self._size += len(batch.encoded)
@@ -197,7 +202,9 @@ class Watcher:
     # --- Responses ---
 
     def _flush(self, end_revision: int) -> None:
-        """Send the buffered events before `end_revision`, or pause the watch if they do not fit."""
+        """Send the buffered events whose revision is below `end_revision`. Pause the watch if the
+        stream or the node's buffers have no capacity for its events.
+        """
         ready, rest = self._split(end_revision)
         size = sum([len(batch.encoded) for batch in ready])
         if ready:

@@ -150,15 +150,18 @@ def add_deleted(
 
 
 class MissingRead(NamedTuple):
-    """A range read that a txn's result does not contain. ``spans`` locate it in the history."""
+    """A range read in a txn whose keys must be fetched separately after the txn. ``spans`` are the
+    key ranges to read, each with its revision.
+    """
 
     selection: Selection
     spans: list[Span]
 
 
 class TxnConversion:
-    """Converts the `result` of a txn to ``response``. ``missing`` lists the reads that the caller
-    must still add to it: those of past revisions, and those that exceeded the size of one page.
+    """Converts kvorum's txn `result` to etcd's ``TxnResponse``, which is stored in ``response``.
+    ``missing`` lists the range reads that the caller must still perform: reads of past revisions,
+    and reads that exceeded the size of one page.
     """
 
     def __init__(

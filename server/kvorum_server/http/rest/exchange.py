@@ -70,7 +70,9 @@ class RestExchange(HttpExchange):
             reason = f"the value exceeds {bytes_max} bytes (value_bytes_max); store a smaller value"
             raise RestError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "LIMIT_EXCEEDED", reason)
         if self._is_closed:
-            raise ConnectionResetError("the request was aborted to free memory")
+            raise ConnectionResetError(
+                "the node aborted the request because its HTTP buffers reached their memory limit"
+            )
         return bytes(body)
 
     async def respond(self, body: bytes, headers: Mapping[str, str]) -> web.StreamResponse:

@@ -23,7 +23,9 @@ def entity_tag(revision: int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Tags:
-    """The revisions that a precondition header lists. ``is_any`` stands for ``*``."""
+    """The key revisions that an ``If-Match`` or ``If-None-Match`` header lists as entity tags.
+    ``is_any`` is true if the header is ``*``.
+    """
 
     revisions: frozenset[int] = frozenset()
     is_any: bool = False
@@ -65,7 +67,8 @@ class Preconditions:
         return self._match is not None or self._none_match is not None
 
     def is_modified(self, revision: int) -> bool:
-        """Evaluate the headers for a read of a key that was last written at `revision`.
+        """Evaluate ``If-Match`` and ``If-None-Match`` for a read of a key that was last written at
+        `revision`.
 
         Return False if the response is 304 Not Modified. Raise RestError if ``If-Match`` fails.
         """

@@ -60,7 +60,10 @@ class Ranges:
         keys_only = parameters.flag("keys_only")
         start, end = range_of(None, None, prefix)
         if after and not after.startswith(prefix):
-            raise InvalidRequest("the key in after does not start with prefix; give a listed key")
+            raise InvalidRequest(
+                "the query parameter 'after' must start with the value of 'prefix'; "
+                "pass the last key of the previous page"
+            )
         with requester.limits.scans.hold(requester.connection, requester.identity):
             groups = (await call.client.caller.table("scan", None)).groups_of_range(start, end)
             async with self._page_slots[groups]:

@@ -49,7 +49,7 @@ class Parameters:
         """Return the boolean parameter `name`. A parameter without a value is true."""
         value = self._values.get(name, b"false")
         if value not in (b"", b"true", b"false"):
-            raise self._invalid(name, "true or false")
+            raise self._invalid(name, f"the query parameter {name} must be true or false")
         return value != b"false"
 
     def integer(self, name: str, default: int = 0, maximum: int = INT64_MAX) -> int:
@@ -58,16 +58,20 @@ class Parameters:
         if value is None:
             return default
         if not (re.fullmatch(rb"\d{1,19}", value) and 1 <= int(value) <= maximum):
-            raise self._invalid(name, f"an integer from 1 to {maximum}")
+            raise self._invalid(
+                name, f"the query parameter {name} must be an integer from 1 to {maximum}"
+            )
         return int(value)
 
     def seconds(self, name: str) -> float | None:
         """Return the parameter `name` as a number of seconds, or None if it is absent."""
         value = self._values.get(name)
         if value is not None and not re.fullmatch(rb"\d{1,15}(\.\d+)?", value):
-            raise self._invalid(name, "a number of seconds, such as 30 or 1.5")
+            raise self._invalid(
+                name, f"the query parameter {name} must be a number of seconds, such as 30 or 1.5"
+            )
         return None if value is None else float(value)
 
-    def _invalid(self, name: str, expected: str) -> InvalidRequest:
+    def _invalid(self, name: str, requirement: str) -> InvalidRequest:
         value = self._values[name][:40].decode(errors="replace")
-        return InvalidRequest(f"the query parameter {name} is {value!r}; it must be {expected}")
+        return InvalidRequest(f"{requirement}, but it is {value!r}")

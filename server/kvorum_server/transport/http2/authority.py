@@ -26,7 +26,9 @@ INVALID_AUTHORITY: Final = re.compile(
 
 
 class AuthorityRepair:
-    """Filters the bytes that a client sends on one HTTP/2 connection."""
+    """Replaces invalid ``:authority`` headers in the bytes that a client sends on one HTTP/2
+    connection.
+    """
 
     def __init__(self) -> None:
         self.is_needed = True
@@ -36,7 +38,7 @@ class AuthorityRepair:
         self._incomplete = b""
 
     def filter(self, data: bytes) -> bytes:
-        """Return `data` with every such header repaired.
+        """Return the received bytes `data` with every invalid ``:authority`` header replaced.
 
         An incomplete frame header or HEADERS frame is held back and returned by a later call.
         """
@@ -58,7 +60,9 @@ class AuthorityRepair:
 
 
 def _repair(buffer: bytearray, start: int, end: int) -> bool:
-    """Overwrite the invalid authority in ``buffer[start:end]``. Return whether there was one."""
+    """Overwrite an invalid HTTP/2 ``:authority`` value in ``buffer[start:end]`` with a valid
+    placeholder. Return whether such a value was found.
+    """
     found = INVALID_AUTHORITY.search(buffer, start, end)
     if found is None:
         return False
