@@ -317,15 +317,14 @@ async def test_second_mirror_takes_over(real: Server, ours: Server) -> None:
 
 def test_emptied_source_does_not_empty_destination(tmp_path: Path, ours: Server) -> None:
     ((address, command),) = member_commands(tmp_path, 1).items()
-    source = Server(address)
-    with source.channel:
-        for directory, code in (("first", 0), ("second", Exit.CONFLICT)):
-            with ExitStack() as stack:  # the same options give etcd the same cluster id
-                start_etcd(stack, [*command, "--data-dir", str(tmp_path / directory)])
-                source.stub.Range(etcd.RangeRequest(key=b"a"), wait_for_ready=True)
-                if code == 0:
-                    source.put(b"a")
-                output = check_mirror(source, ours, "--once", code=code)
+    for directory, code in (("first", 0), ("second", Exit.CONFLICT)):
+        source = Server(address)  # an old channel may still use its connection to the first etcd
+        with ExitStack() as stack, source.channel:  # the same options give the same cluster id
+            start_etcd(stack, [*command, "--data-dir", str(tmp_path / directory)])
+            source.stub.Range(etcd.RangeRequest(key=b"a"), wait_for_ready=True)
+            if code == 0:
+                source.put(b"a")
+            output = check_mirror(source, ours, "--once", code=code)
     assert "probably emptied or restored" in output
     assert set(ours.items()) == {b"a"}
 
