@@ -2,23 +2,25 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from kvorum import AsyncClient
+from kvorum import AsyncClient, Watch
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.mirror.etcd_connection import EtcdConnection
+from kvorum_cli.mirror.etcd_store import EtcdStore
 from kvorum_cli.mirror.kvorum_store import KvorumStore
 from kvorum_cli.mirror.leases import Leases
 from kvorum_cli.mirror.marker import Markers
 from kvorum_cli.mirror.progress import Display, Progress
 from kvorum_cli.mirror.runner import compare, connected
 from kvorum_cli.mirror.scope import Scope
-from kvorum_cli.mirror.session import Mirror, Session
+from kvorum_cli.mirror.session import ForeignWrite, Mirror, Session
 from kvorum_cli.mirror.side import Side
-from kvorum_cli.mirror.store import Entry, Rejected, Store
+from kvorum_cli.mirror.store import Entry, Rejected, Revisions, Store
 from kvorum_cli.mirror.writer import Writer
 from kvorum_proto import etcd_pb2 as etcd
 from tests.kit.cluster import (
@@ -36,6 +38,13 @@ class Done(Exception):
     """Ends the background tasks of a task group."""
 
 
+class StalledTasks(asyncio.TaskGroup):
+    """Never runs its tasks, like a watch that is far behind."""
+
+    def create_task(self, coro: Any, **options: Any) -> Any:
+        coro.close()
+
+
 @pytest.fixture(scope="module")
 def second(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with reusable_cluster(tmp_path_factory.mktemp("second"), 1) as cluster:
@@ -44,6 +53,15 @@ def second(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def side_of(endpoints: str, scheme: str = "") -> Side:
     return Side("source", scheme, tuple(endpoints.split(",")), PATIENCE_SECONDS)
+
+
+@asynccontextmanager
+async def connecting(*stores: Store) -> AsyncIterator[None]:
+    async with AsyncExitStack() as stack:
+        for store in stores:
+            stack.push_async_callback(store.close)
+            await store.connect()
+        yield
 
 
 @pytest.fixture(params=["", "http"], ids=["kvorum", "etcd"])
@@ -124,3 +142,88 @@ async def test_failover_to_another_cluster_is_rejected(tmp_path: Path, second: C
     with pytest.raises(Rejected, match="list only the endpoints of one cluster"):
         await connection.call(*read)
     await connection.close()
+
+
+async def test_watch_failover_to_another_cluster_is_rejected(
+    tmp_path: Path, second: Cluster
+) -> None:
+    async with second.emptied().client() as other:
+        await other.put("unrelated", "1")
+    async with running_cluster(tmp_path, 1) as first:
+        store = EtcdStore(side_of(f"{first.endpoints},{second.endpoints}", "http"), b"")
+        await store.connect()
+    try:
+        with pytest.raises(Rejected, match="list only the endpoints of one cluster"):
+            await anext(store.watch(b"", {1: 1}))
+    finally:
+        await store.close()
+
+
+async def test_next_start_finds_a_foreign_write_before_the_last_own_write(
+    stores: list[Store],
+) -> None:
+    destination = stores[1]
+    await (markers := Markers(destination, ALL, 1)).claim(await destination.revisions(b""))
+    await destination.put(Entry(b"kvorum-mirror/unrelated", b""))
+    await markers.write(1, [Entry(b"copied", b"")])
+    await destination.put(Entry(b"foreign", b""))
+    await markers.write(1, [Entry(b"later", b"")])
+    with pytest.raises(Stop, match="'foreign', which this mirror did not write"):
+        await Markers(destination, ALL, 1).check_destination(await destination.revisions(b""))
+
+
+async def test_writes_of_a_replaced_mirror_are_not_foreign(stores: list[Store]) -> None:
+    destination = stores[1]
+    old, new = Markers(destination, ALL, 1), Markers(destination, ALL, 1)
+    await old.claim(await destination.revisions(b""))
+    checked = await destination.revisions(b"")
+    await old.write(1, [Entry(b"copied", b"")])
+    await new.claim(checked)
+    await Markers(destination, ALL, 1).check_destination(await destination.revisions(b""))
+
+
+async def test_copy_keeps_a_key_that_was_written_after_the_check(stores: list[Store]) -> None:
+    destination = stores[1]
+
+    class Overtaken(Markers):
+        async def claim(self, revisions: Revisions) -> None:
+            await destination.put(Entry(b"foreign", b""))
+            await super().claim(revisions)
+
+    markers = Overtaken(destination, ALL, 1)
+    mirror = Mirror(*stores, ALL, markers, Progress(), Display(as_json=True))
+    with pytest.raises(ForeignWrite):
+        await Session(mirror, StalledTasks()).copy(overwrite=False)
+    assert await destination.get(b"foreign") is not None
+
+
+async def test_lease_that_exists_in_one_partition_is_found(tmp_path: Path) -> None:
+    options = ("--partitions", "2", "--etcd-tag", "etcd")
+    async with running_cluster(tmp_path, 1, options=options) as wide:
+        native = KvorumStore(side_of(wide.endpoints))
+        adapter = EtcdStore(side_of(wide.endpoints, "http"), b"")
+        async with connecting(native, adapter):
+            await adapter.grant(7, 600)
+            assert await native.lease(7) == (600, ())
+
+
+async def test_watch_can_be_cancelled_as_a_progress_request_completes(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request_progress, cancelled = Watch.request_progress, asyncio.Event()
+
+    async def request_then_cancel(watch: Watch) -> None:
+        await request_progress(watch)
+        asyncio.get_running_loop().call_soon(reader.cancel)
+        cancelled.set()
+
+    async def read() -> None:
+        async with aclosing(store.watch(b"", await store.revisions(b""))) as watch:
+            async for _ in watch:
+                assert not cancelled.is_set(), "the cancellation was lost"
+
+    monkeypatch.setattr(Watch, "request_progress", request_then_cancel)
+    async with connecting(store := KvorumStore(side_of(cluster.endpoints))):
+        reader = asyncio.create_task(read())
+        with pytest.raises(asyncio.CancelledError):
+            await reader

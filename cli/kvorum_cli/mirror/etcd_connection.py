@@ -84,7 +84,7 @@ class EtcdConnection:
                 if response.canceled and not response.compact_revision:
                     self._handle_failure(endpoint, None, response.cancel_reason)
                     return
-                yield response
+                yield self._checked(response)
                 if endpoint != self.endpoint:
                     return
         except grpc.aio.AioRpcError as error:

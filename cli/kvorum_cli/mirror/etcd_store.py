@@ -100,15 +100,20 @@ class EtcdStore:
                         yield Changes([], {1: response.header.revision})
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def put(self, entry: Entry) -> None:
-        """Write one key unconditionally."""
-        await self._connection.call("KV/Put", _operation_of(entry).request_put, etcd.PutResponse)
+    async def put(self, entry: Entry) -> int:
+        """Write one key unconditionally, and return the revision of the write."""
+        request = _operation_of(entry).request_put
+        response = await self._connection.call("KV/Put", request, etcd.PutResponse)
+        return int(response.header.revision)
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> bool:
-        """Put or delete `entries` atomically if the key of `expected` still has that value."""
+    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
+        """Put or delete `entries` atomically if the key of `expected` still has that value.
+        Return the revision of the write, or 0 if the value differs.
+        """
         compare = etcd.Compare(key=expected.key, target=etcd.Compare.VALUE, value=expected.value)
         request = etcd.TxnRequest(compare=[compare], success=map(_operation_of, entries))
-        return bool((await self._connection.call("KV/Txn", request, etcd.TxnResponse)).succeeded)
+        response = await self._connection.call("KV/Txn", request, etcd.TxnResponse)
+        return int(response.header.revision) if response.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
         """Return the state of `lease`, or None if it has ended."""

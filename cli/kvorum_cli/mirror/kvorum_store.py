@@ -17,6 +17,7 @@ from kvorum_cli.mirror.store import (
     LeaseState,
     Rejected,
     Revisions,
+    key_in_each_partition,
 )
 
 BATCH_EVENTS_MAX = 1000
@@ -29,6 +30,7 @@ class KvorumStore:
         self._side = side
         self.cluster_id = 0
         self.partitions = 1
+        self._partition_keys: list[bytes] = []
         tls = side.tls and kvorum.TLS(side.tls.ca, side.tls.certificate, side.tls.key)
         with self._translating_errors():
             self._client = kvorum.AsyncClient(
@@ -45,6 +47,7 @@ class KvorumStore:
         with self._translating_errors():
             self.partitions = len(await self._client.partitions())
             status = await self._client.cluster_status()
+        self._partition_keys = list(key_in_each_partition(self).values())
         if not status.nodes:
             raise Interrupted(f"no node of the {self._side.name} reported its status; try again")
         # This is the id that the same cluster reports through etcd's API.
@@ -97,23 +100,32 @@ class KvorumStore:
                             async with asyncio.timeout(PROGRESS_SECONDS):
                                 await watch.request_progress()
 
-    async def put(self, entry: Entry) -> None:
-        """Write one key unconditionally."""
+    async def put(self, entry: Entry) -> int:
+        """Write one key unconditionally, and return the revision of the write."""
         with self._translating_errors():
-            await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
+            put = await self._client.put(entry.key, entry.value or b"", lease=entry.lease or None)
+        return put.revision
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> bool:
-        """Put or delete `entries` atomically if the key of `expected` still has that value."""
+    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
+        """Put or delete `entries` atomically if the key of `expected` still has that value.
+        Return the revision of the write, or 0 if the value differs.
+        """
         with self._translating_errors():
             condition = self._client.value(expected.key) == expected.value
             result = await self._client.txn(when=[condition], then=map(_operation_of, entries))
-        return result.succeeded
+        return result.revision if result.succeeded else 0
 
     async def lease(self, lease: int, *, with_keys: bool = False) -> LeaseState | None:
         """Return the state of `lease`, or None if it has ended."""
+        # Ask each partition separately: a lease of etcd's API exists in only one, and keys with a
+        # ttl can have unrelated leases with the same id. Only listing the keys needs permissions.
         with self._translating_errors():
-            info = await self._client.lease_info(lease)
-        return None if info is None or info.ending else LeaseState(info.ttl, info.keys)
+            parts = [
+                await self._client.lease_info(lease, of_key=key) for key in self._partition_keys
+            ]
+            ttl = max((part.ttl for part in parts if part and not part.ending), default=0)
+            info = await self._client.lease_info(lease) if ttl and with_keys else None
+        return LeaseState(ttl, info.keys if info else ()) if ttl else None
 
     async def grant(self, lease: int, ttl: float) -> bool:
         """Create a lease with the id `lease`. Return False if that id is already in use."""

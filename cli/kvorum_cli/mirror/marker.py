@@ -6,10 +6,12 @@ the marker's value and replaces it. This has three effects:
 - A write that is delayed or retried cannot be applied after a later one.
 - When a second mirror replaces the marker, the first one cannot write any more.
 - A revision that did not change the marker was written by another client.
+
+The mirror finds such revisions with a watch, which lags behind its writes. A marker therefore also
+records how far the watch has come, so that the next start can check the rest.
 """
 
 import hashlib
-import itertools
 import json
 import secrets
 from collections.abc import Sequence
@@ -17,9 +19,11 @@ from typing import NamedTuple
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.mirror.scope import MARKER_PREFIX, Scope, quoted
-from kvorum_cli.mirror.store import Entry, Revisions, Store, partition_in
+from kvorum_cli.mirror.store import Entry, Revisions, Store, key_in_each_partition, partition_in
 
 OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
+OWN_REVISIONS_MAX = 100
+"""Limits the size of a marker. Revisions before this many writes count as checked."""
 
 
 class Marker(NamedTuple):
@@ -33,6 +37,10 @@ class Marker(NamedTuple):
     large_key: str = ""
     """The digest of a key that the mirror writes next, outside a txn."""
     nonce: str = ""
+    checked: int = 0
+    """The revision of the destination up to which no write of another client needs reporting."""
+    own_revisions: Sequence[int] = ()
+    """The revisions after ``checked`` that the mirror has written."""
     revision: int = 0
     """The revision of the destination that wrote the marker; not part of the stored value."""
 
@@ -47,13 +55,27 @@ class Marker(NamedTuple):
             marker = (
                 cls(**json.loads(entry.value or b""), revision=entry.revision) if entry else cls()
             )
+            marker = marker._replace(own_revisions=tuple(marker.own_revisions))
         except (TypeError, ValueError):
             return cls()
-        return marker if isinstance(marker.source_revision, int) else cls()
+        numbers = marker.source_revision, marker.checked, *marker.own_revisions
+        return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether `entry` is not newer than the mirror's last write."""
-        return entry.revision <= self.revision or digest(entry.key) == self.large_key
+        """Return whether `entry` has already been checked, or was written by the mirror."""
+        return (
+            entry.revision <= self.checked
+            or entry.revision in (self.revision, *self.own_revisions)
+            or digest(entry.key) == self.large_key
+        )
+
+    def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
+        """Return a copy that also covers all revisions up to `checked`, and those in `written`."""
+        checked = max(checked, self.checked)
+        own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
+        while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
+            checked = own.pop(0)
+        return self._replace(checked=checked, own_revisions=tuple(own))
 
 
 def digest(data: bytes) -> str:
@@ -70,11 +92,8 @@ class Markers:
         origin = digest(repr((source_id, sorted(set(scope.excluded)))).encode())
         self._own = Marker(origin, secrets.token_hex(8))
         self._written: dict[int, Entry] = {}
-        self._keys: dict[int, bytes] = {}
-        tags = itertools.count()
-        while len(self._keys) < destination.partitions:
-            key = b"%b{%d}%b" % (MARKER_PREFIX, next(tags), scope.prefix)
-            self._keys.setdefault(partition_in(destination, key), key)
+        self._keys = key_in_each_partition(destination, MARKER_PREFIX, scope.prefix)
+        self._current = dict.fromkeys(self._keys, self._own)
         self.is_claimed = False
         self.source_revision = 0
         """The sum of the source's revisions, which the next write records."""
@@ -108,11 +127,28 @@ class Markers:
                 )
 
     async def claim(self, revisions: Revisions) -> None:
-        """Replace the markers of the partitions in `revisions`, which stops any other mirror."""
-        for partition in revisions:
+        """Replace the markers of the partitions in `revisions`, which stops any other mirror.
+        The destination counts as checked up to `revisions`.
+        """
+        for partition, checked in revisions.items():
+            self._current[partition] = self._own.advanced(checked)
             entry = self._written[partition] = self._next(partition)
-            await self._destination.put(entry)
+            previous = await self.read(partition, await self.put(partition, entry) - 1)
+            if previous.origin == self._own.origin and previous.revision > checked:
+                # The replaced mirror has continued to write since the check.
+                written = *previous.own_revisions, previous.revision
+                self._advance(partition, previous.checked, written)
+                await self.write(partition, [])
         self.is_claimed = True
+
+    def record_checked(self, revisions: Revisions) -> None:
+        """Record that no write of another client up to `revisions` remains to be reported."""
+        for partition, revision in revisions.items():
+            self._advance(partition, revision)
+
+    def covers(self, entry: Entry) -> bool:
+        """Return whether the destination's `entry` has been checked, or was written by a mirror."""
+        return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
     async def check_claim(self) -> None:
         """Raise Stop if another mirror has replaced this one."""
@@ -124,11 +160,20 @@ class Markers:
         over. `large_key` announces a key that the caller will then write outside a txn.
         """
         entry = self._next(partition, large_key)
-        if not await self._destination.write_if(self._written[partition], [*entries, entry]):
+        revision = await self._destination.write_if(self._written[partition], [*entries, entry])
+        if not revision:
             found = await self._destination.get(entry.key)
             if found is None or found.value != entry.value:  # otherwise a retry failed the compare
                 raise _taken_over()
+            revision = found.revision
         self._written[partition] = entry
+        self._advance(partition, written=[revision])
+
+    async def put(self, partition: int, entry: Entry) -> int:
+        """Write `entry` outside a txn. Record the revision as the mirror's own, and return it."""
+        revision = await self._destination.put(entry)
+        self._advance(partition, written=[revision])
+        return revision
 
     async def release(self) -> None:
         """Delete the markers, so that the destination's keys count as those of other clients."""
@@ -137,8 +182,11 @@ class Markers:
             if found and Marker.decode(found).process == self._own.process:
                 await self._destination.write_if(found, [Entry(entry.key, None)])
 
+    def _advance(self, partition: int, checked: int = 0, written: Sequence[int] = ()) -> None:
+        self._current[partition] = self._current[partition].advanced(checked, written)
+
     def _next(self, partition: int, large_key: bytes = b"") -> Entry:
-        marker = self._own._replace(
+        marker = self._current[partition]._replace(
             source_revision=self.source_revision,
             large_key=digest(large_key) if large_key else "",
             nonce=secrets.token_hex(8),

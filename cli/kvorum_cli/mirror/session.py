@@ -79,12 +79,17 @@ class Session:
             await destination.revisions(prefix),
             await source.revisions(prefix),
         )
+        if overwrite:
+            self._markers.record_checked(claimed)
         self._progress.state, self._progress.compared, self._progress.total = "copying", 0, total
         self._tasks.create_task(self._watch_destination(claimed if overwrite else before))
         self._tasks.create_task(self._report())
         scans = self._scope.scan(source, self._position), self._scope.scan(destination, claimed)
         page, size = [], 0
         async for pair in pairs(*scans):
+            if pair.destination.value is not None and not self._markers.covers(pair.destination):
+                # The key was written after the check, and the watch may report it too late.
+                raise ForeignWrite(pair.destination.key)
             page.append(pair)
             size += pair.source.size + pair.destination.size
             if len(page) == COPY_KEYS_MAX or size > BUFFER_BYTES_MAX:
@@ -140,14 +145,16 @@ class Session:
                         markers[partition] = entry.revision, marker
                     if not markers[partition][1].covers(entry):
                         await self._handle_foreign_change(entry)
+                if changes.entries:  # etcd before 3.4.25 may report progress ahead of events
+                    self._markers.record_checked(changes.position)
 
     async def _handle_foreign_change(self, entry: Entry) -> None:
         """Copy a key again if its lease has expired in the destination. Otherwise raise Stop."""
         previous = await self._destination.get(entry.key, entry.revision - 1)
         async with self._writing:
             if entry.value is not None or previous is None or not previous.lease:
-                # Later writes may have advanced the markers, which would hide this change from
-                # the check at the next start.
+                # The next start checks only existing keys, so it would miss a deletion, or a value
+                # that the mirror has replaced.
                 with suppress(Stop):
                     await self._markers.release()
                 raise ForeignWrite(entry.key)

@@ -1,5 +1,6 @@
 """The operations that a mirror needs from a cluster, whether it is etcd or kvorum."""
 
+import itertools
 from collections.abc import AsyncGenerator, Sequence
 from typing import NamedTuple, Protocol, TypeAlias
 
@@ -97,14 +98,15 @@ class Store(Protocol):
         """Yield the changes to keys with `prefix` that are newer than the revisions `after`."""
         ...
 
-    async def put(self, entry: Entry) -> None:
-        """Write one key unconditionally."""
+    async def put(self, entry: Entry) -> int:
+        """Write one key unconditionally, and return the revision of the write."""
         ...
 
-    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> bool:
+    async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
         """Put or delete `entries` atomically if the key of `expected` still has that value.
 
-        Return whether the condition held. A retry of a write that was applied may return False.
+        Return the revision of the write, or 0 if the value differs. A retry of a write that was
+        applied may return 0.
         """
         ...
 
@@ -124,3 +126,13 @@ class Store(Protocol):
 def partition_in(store: Store, key: bytes) -> int:
     """Return the number of the partition of `store` that holds `key`."""
     return partition_of(key, store.partitions) + 1 if store.partitions > 1 else 1
+
+
+def key_in_each_partition(store: Store, start: bytes = b"", end: bytes = b"") -> dict[int, bytes]:
+    """Return a key of the form ``START{NUMBER}END`` for each partition number of `store`."""
+    keys: dict[int, bytes] = {}
+    tags = itertools.count()
+    while len(keys) < store.partitions:
+        key = b"%b{%d}%b" % (start, next(tags), end)
+        keys.setdefault(partition_in(store, key), key)
+    return keys

@@ -99,7 +99,7 @@ class Writer:
         """Write a value that may be so close to the request size limit that no txn can hold it."""
         await self._markers.write(partition, [], large_key=entry.key)
         try:
-            await self._destination.put(entry)
+            await self._markers.put(partition, entry)
         except Invalid as error:
             raise _rejection(entry, error) from None
         await self._markers.write(partition, [])

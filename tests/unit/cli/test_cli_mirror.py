@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kvorum_cli.commands.mirror import print_comparison
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.main import run
-from kvorum_cli.mirror.marker import Marker, digest
+from kvorum_cli.mirror.marker import OWN_REVISIONS_MAX, Marker, digest
 from kvorum_cli.mirror.progress import Display, Lag, Progress
 from kvorum_cli.mirror.scope import Pair, Scope, pairs
 from kvorum_cli.mirror.side import parse_endpoints
@@ -61,12 +61,18 @@ def test_scope_omits_excluded_keys_and_markers() -> None:
     assert [key for key in keys if key in Scope(b"k", (b"k2",))] == [b"k1"]
 
 
-def test_marker_covers_older_keys_and_the_announced_key() -> None:
-    written = Marker("origin", "process", 5, digest(b"large"), "nonce")
+def test_marker_covers_checked_and_own_revisions_and_the_announced_key() -> None:
+    written = Marker("origin", "process", 5, digest(b"large"), "nonce").advanced(3, [4, 7])
     marker = Marker.decode(Entry(b"marker", written.encode(), 0, 9))
     assert marker == written._replace(revision=9)
-    entries = Entry(b"a", b"", 0, 9), Entry(b"a", b"", 0, 10), Entry(b"large", b"", 0, 10)
-    assert list(map(marker.covers, entries)) == [True, False, True]
+    covered = [number for number in range(2, 11) if marker.covers(Entry(b"a", b"", 0, number))]
+    assert covered == [2, 3, 4, 7, 9]
+    assert marker.covers(Entry(b"large", b"", 0, 10))
+
+
+def test_marker_size_is_limited() -> None:
+    marker = Marker().advanced(written=range(2, 1001, 2))
+    assert (marker.checked, len(marker.own_revisions)) == (800, OWN_REVISIONS_MAX)
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff", b"[]", b'{"x": 1}', b'{"source_revision": ""}'])
