@@ -580,7 +580,8 @@ class Dispatcher:
 
 def _is_session_full(call: Request, error: wire.Error) -> bool:
     """Return whether `call` was rejected because concurrent writes had large results."""
-    return "session_bytes_max" in error.message and not call.promise.done()
+    phrases = ("session_bytes_max", "stores too many bytes")  # the second is from release 0.2.0
+    return any(phrase in error.message for phrase in phrases) and not call.promise.done()
 
 
 def _is_optimistic(call: Request) -> bool:

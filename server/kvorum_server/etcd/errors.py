@@ -86,6 +86,7 @@ _OF_PHRASES = {
     "transaction_operations_max": TOO_MANY_OPERATIONS,
     "lease_ttl_ms_max": LEASE_TTL_TOO_LARGE,
     "session_bytes_max": TOO_MANY_REQUESTS,
+    "stores too many bytes": TOO_MANY_REQUESTS,  # the same error from release 0.2.0
 }
 """Invalid requests share a few error codes, so only the message identifies the violated rule."""
 

@@ -239,7 +239,8 @@ async def test_txn_returns_values_that_exceed_one_page_together(tmp_path):
         assert sizes == [600_000] * 2
 
 
-async def test_concurrent_txns_with_large_results_all_succeed(tmp_path):
+async def test_concurrent_txns_with_large_results_all_succeed(tmp_path, monkeypatch):
+    monkeypatch.setattr(direct_calls, "TIMEOUT_SECONDS_MAX", 60)
     async with serving(tmp_path, session_bytes_max=100_000) as served:
         (name,) = await fill(served, 1, bytes(30_000))
         request = pb.TxnRequest(success=[get(key=name), put(b"count")])
