@@ -75,7 +75,10 @@ class KvService:
         if context.requester.identity is not None:
             await _authorize_past_reads(context, operations)
         is_read_only = all(operation.HasField("request_range") for operation in operations)
-        result = (await context.command(command, is_idempotent=is_read_only)).txn
+        if is_read_only:
+            result = await _run_read_only(context, command)
+        else:
+            result = (await context.command(command)).txn
         conversion = TxnConversion(request, result, context.keyspace)
         del result  # its truncated pages would stay in memory while the call waits
         try:
@@ -97,6 +100,19 @@ class KvService:
         command = wire.Submission(compact=wire.Compact(revision=request.revision))
         result = (await context.command(command)).compact
         return etcd.CompactionResponse(header=context.header(result.revision))
+
+
+async def _run_read_only(context: Context, command: wire.Submission) -> wire.TxnResult:
+    """Run a txn that only reads. If the client's connection cannot accept the result yet, discard
+    the result, and run the txn again later.
+    """
+    while True:
+        result = (await context.command(command, is_idempotent=True)).txn
+        size_bytes = result.ByteSize()
+        if context.exchange.can_send(size_bytes):
+            return result
+        del result
+        await context.exchange.wait_for_capacity(size_bytes)
 
 
 async def _authorize_past_reads(context: Context, operations: list[etcd.RequestOp]) -> None:

@@ -187,6 +187,14 @@ async def test_slow_client_receives_concurrent_reads_above_the_reply_budget(
         assert [keys(response) for response in responses] == [names] * call_count
 
 
+async def test_slow_client_receives_concurrent_read_only_txns_of_one_page(tmp_path):
+    async with serving(tmp_path, replies_bytes_max=4 << 20) as served, slow_client(served) as etcd:
+        names = await fill(served, 2, bytes(100_000))
+        request = pb.TxnRequest(success=[get(**ALL)])
+        responses = await asyncio.gather(*(etcd.Txn(request, timeout=60) for _ in range(60)))
+        assert [keys(one.responses[0].response_range) for one in responses] == [names] * 60
+
+
 async def test_range_above_the_memory_bound_names_the_remedy(tmp_path):
     async with serving(tmp_path, replies_bytes_max=4 << 20) as served:
         for number in range(6):
