@@ -145,19 +145,19 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
     return first or FIRST_KEY, last
 
 
-def check_everything(key: bytes, range_end: bytes, everything: bool, stacklevel: int) -> None:
-    """Check the range of a delete against its argument `everything`. Warn if the range covers all
-    keys without that argument, because an unset variable can cause this by accident.
+def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
+    """Check the range of a delete against its argument `everything`. Return a warning if the range
+    covers all keys without that argument, because an unset variable can cause this by accident.
     """
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
     if everything and not covers_all:
         raise InvalidRequest("give either a range or everything=True, not both")
     if covers_all and not everything:
-        warnings.warn(
+        return (
             "the range to delete is empty or missing, so it covers every key; pass everything=True "
-            "if that is intended",
-            stacklevel=stacklevel + 1,
+            "if that is intended"
         )
+    return None
 
 
 # --- Operations ---
@@ -234,7 +234,9 @@ class DeleteRange:
 
     def __post_init__(self) -> None:
         with contextlib.suppress(InvalidRequest, TypeError):  # the txn reports an invalid range
-            check_everything(*range_of(self.start, self.end, self.prefix), self.everything, 3)
+            key, end = range_of(self.start, self.end, self.prefix)
+            if warning := check_everything(key, end, self.everything):
+                warnings.warn(warning, stacklevel=3)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -470,8 +472,7 @@ def write_operation(target: wire.Operation, operation: Operation, depth: int = 1
             target.delete.previous = operation.previous
         case DeleteRange():
             key, end = range_of(operation.start, operation.end, operation.prefix)
-            if operation.everything:
-                check_everything(key, end, True, 1)
+            check_everything(key, end, operation.everything)
             target.delete_range.key, target.delete_range.range_end = key, end
             target.delete_range.previous = operation.previous
             target.delete_range.atomic = True

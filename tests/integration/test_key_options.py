@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from kvorum import (
+    TEXT,
     AsyncClient,
     Client,
     DeadlineExceeded,
@@ -97,6 +98,24 @@ async def test_deleting_all_keys_by_accident_warns_before_the_delete(kv):
     with pytest.warns(UserWarning, match="every key") as caught:
         assert (await kv.delete_range(prefix="")).deleted == 1
     assert caught[0].filename == __file__
+
+
+def test_warnings_of_the_blocking_client_point_to_each_call(cluster):
+    with (
+        Client(cluster.endpoints) as kv,
+        warnings.catch_warnings(record=True, action="default") as caught,
+    ):
+        kv.put("a", "1", ttl=HOUR)
+        kv.typed(TEXT).compare_and_set("a", "2", expected=kv.get("a"))
+        kv.view("a")
+        kv.delete_range(prefix="")
+        kv.delete_range(prefix="")
+        kv.put("a", "1")
+        warnings.simplefilter("error")
+        with pytest.raises(UserWarning, match="everything=True"):
+            kv.delete_range(prefix="")
+        assert kv.count() == 1
+    assert [one.filename for one in caught if one.category is UserWarning] == [__file__] * 4
 
 
 async def test_view_of_one_key_and_of_an_open_range(kv):

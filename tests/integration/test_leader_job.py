@@ -1,6 +1,7 @@
 """``run_as_leader``: one runner at a time, cancellation on loss, and campaigning again."""
 
 import asyncio
+import sys
 
 import pytest
 
@@ -73,3 +74,57 @@ def test_blocking_job_runs_again_after_it_returns_because_of_a_loss(cluster):
             return runs
 
         assert kv.run_as_leader("job", job, ttl=3) == 2
+
+
+async def test_cancellation_ends_the_call_even_if_the_cleanup_meets_an_outage(kv):
+    started, runs = asyncio.Event(), []
+
+    async def job(leadership):
+        runs.append(leadership.token)
+        if len(runs) > 1:
+            return
+        started.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise Unavailable("no quorum")
+
+    call = asyncio.create_task(kv.run_as_leader("job", job))
+    await started.wait()
+    call.cancel()
+    await asyncio.wait([call])
+    assert (call.cancelled(), len(runs)) == (True, 1)
+    assert await kv.election("job").leader() is None
+
+
+async def test_outage_in_a_task_group_restarts_the_job_but_other_errors_do_not(kv):
+    failures = [[Unavailable("no quorum")], [Unavailable("no quorum"), ZeroDivisionError()]]
+
+    async def fail(error):
+        raise error
+
+    async def job(leadership):
+        async with asyncio.TaskGroup() as tasks:
+            for error in failures.pop(0):
+                tasks.create_task(fail(error))
+
+    with pytest.raises(ExceptionGroup) as raised:
+        await kv.run_as_leader("job", job)
+    assert raised.group_contains(ZeroDivisionError)
+
+
+def test_blocking_job_exits_even_if_the_cleanup_meets_an_outage(cluster):
+    runs = []
+
+    def job(leadership):
+        runs.append(leadership.token)
+        if len(runs) == 1:
+            try:
+                sys.exit(3)
+            finally:
+                raise Unavailable("no quorum")
+
+    with Client(cluster.endpoints) as kv:
+        with pytest.raises(SystemExit, match="3"):
+            kv.run_as_leader("job", job)
+        assert kv.election("job").leader() is None

@@ -157,6 +157,12 @@ def is_for_thread() -> bool:
     return _present.get(None) is not None
 
 
+def waiting_thread() -> threading.Thread | None:
+    """Return the thread whose `Client` call started the current coroutine, if there is one."""
+    call = _present.get(None)
+    return None if call is None else call.thread
+
+
 def current_owner() -> threading.Thread | asyncio.Task[Any]:
     """Return the thread or task that called the current SDK method. It owns any lock that the
     method acquires.

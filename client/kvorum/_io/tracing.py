@@ -24,8 +24,6 @@ from kvorum._version import __version__
 from kvorum_proto.net.endpoints import Endpoint, split_address
 
 IS_INSTALLED = find_spec("opentelemetry") is not None
-CALLER_STACKLEVEL = 3 if IS_INSTALLED else 2
-"""The `stacklevel` with which a warning in a traced method points to the application's call."""
 API_MODULE = "opentelemetry.trace"
 
 C = TypeVar("C", bound=type)

@@ -7,7 +7,6 @@ a stale read, which takes load off the leaders.
 from __future__ import annotations
 
 import asyncio
-import warnings
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Literal, SupportsIndex
 
@@ -25,7 +24,7 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
-from kvorum._io.tracing import CALLER_STACKLEVEL
+from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.txn_reads import complete_reads
@@ -222,7 +221,8 @@ class KeyValue:
             assert (await kv.delete_range(prefix="cache/")).deleted == 2
         """
         key, range_end = range_of(start, end, prefix)
-        check_everything(key, range_end, everything, CALLER_STACKLEVEL)
+        if warning := check_everything(key, range_end, everything):
+            warn_application(warning)
         table = await self._caller.table("delete_range", timeout)
         positions = dict.fromkeys(table.groups_of_range(key, range_end), key)
         is_spread = len(positions) > 1
@@ -313,10 +313,9 @@ class KeyValue:
             self._caller, put, condition, timeout, reports_lease=may_warn
         )
         if had_lease:
-            warnings.warn(
+            warn_application(
                 "compare_and_set removed the ttl or lease of the key, which no longer expires; "
-                "pass keep_ttl=True to keep it, or keep_ttl=False to remove it without a warning",
-                stacklevel=CALLER_STACKLEVEL,
+                "pass keep_ttl=True to keep it, or keep_ttl=False to remove it without a warning"
             )
         return PutResult(revision)
 

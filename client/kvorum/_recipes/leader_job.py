@@ -15,6 +15,7 @@ PAUSE_SECONDS = 0.5
 """The delay before the next campaign, which also lets another candidate take over."""
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
+LOSSES = (LeaseLost, LeaseNotFound)
 
 _log = logging.getLogger("kvorum")
 
@@ -30,12 +31,50 @@ async def run_while_leading(
         try:
             async with leadership:
                 has_started = True
-                return await function(leadership)
-        except OUTAGES as error:
-            reason = str(error)
-        except (LeaseLost, LeaseNotFound) as error:
-            if has_started and not leadership.lost.is_set():
-                raise  # the error is about another lock or lease of the function
-            reason = str(error)
-        _log.warning("campaigning again in %r: %s", election, reason)
+                return await _run_in_own_task(function, leadership)
+        except Exception as error:  # raised again unless it is an outage or the loss
+            # While the function leads, a lost lock or lease is another one that it has acquired.
+            is_leading = has_started and not leadership.lost.is_set()
+            errors = _ungrouped(error)
+            expected = OUTAGES if is_leading else OUTAGES + LOSSES
+            if not all(isinstance(one, expected) for one in errors):
+                raise
+            _log.warning("campaigning again in %r: %s", election, errors[0])
         await asyncio.sleep(PAUSE_SECONDS)
+
+
+async def _run_in_own_task(
+    function: Callable[[Leadership], Awaitable[T]], leadership: Leadership
+) -> T:
+    """Return the result of `function(leadership)`. If cancelled, cancel the function, wait for it,
+    and raise `CancelledError` even if an outage has replaced that exception in the function.
+    """
+    task = asyncio.ensure_future(function(leadership))
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        task.cancel()
+        try:
+            await task
+        except Exception as error:  # raised again unless it is an outage or a loss
+            if not all(isinstance(one, OUTAGES + LOSSES) for one in _ungrouped(error)):
+                raise
+        raise
+    return task.result()
+
+
+def _ungrouped(error: BaseException) -> list[BaseException]:
+    """Return the exceptions inside `error` if it is an exception group, and otherwise `[error]`."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _ungrouped(inner)]
+    return [error]
+
+
+def interrupt_behind(error: BaseException) -> BaseException | None:
+    """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when the outage `error`
+    was raised. Return None if there was none, or if `error` is not an outage or a lost lease.
+    """
+    context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
+    while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):
+        context = context.__context__
+    return context

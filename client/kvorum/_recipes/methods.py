@@ -1,19 +1,19 @@
 """The methods of `AsyncClient` that create locks, elections, queues and other recipes."""
 
-import warnings
 from collections.abc import Awaitable, Callable
 from functools import cached_property, partial, update_wrapper
 from typing import TypeVar, cast
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._io.loop_thread import is_for_thread
+from kvorum._io.user_warning import warn_application
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease import Lease
 from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.election import BlockingLeadership, Election, Leadership
-from kvorum._recipes.leader_job import run_while_leading
+from kvorum._recipes.leader_job import interrupt_behind, run_while_leading
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
@@ -160,10 +160,9 @@ class RecipeMethods(KeyValue):
             if start is not None:
                 raise TypeError("view() got multiple values for argument 'start'")
             if end is None:
-                warnings.warn(
+                warn_application(
                     "view(KEY) copies every key from KEY on; pass key= for one key, prefix= for "
-                    "the keys below it, or start= if that is intended",
-                    stacklevel=2,
+                    "the keys below it, or start= if that is intended"
                 )
             start = first
         watch = partial(self._recipes.watch, key, start=start, end=end, prefix=prefix)
@@ -371,7 +370,8 @@ class RecipeMethods(KeyValue):
 
         If the leadership is lost, the function is cancelled, and it is called again once the client
         has won again. The same happens if the function raises `Unavailable`, `DeadlineExceeded` or
-        `UnknownOutcome`. Any other exception ends the call. In all cases the client resigns first.
+        `UnknownOutcome`, or a group of only these. Any other exception ends the call. In all cases
+        the client resigns first.
 
         A thread cannot be cancelled. With the blocking `Client`, the function runs in the calling
         thread, and must return when `leadership.lost` is set.
@@ -520,7 +520,13 @@ def blocking_run_as_leader(
     """Run the synchronous `function` while this client is the leader of the election `name`."""
 
     def with_twin(leadership: Leadership) -> T:
-        return function(BlockingLeadership(leadership, self._thread))
+        try:
+            return function(BlockingLeadership(leadership, self._thread))
+        except Exception as error:
+            # If the cleanup after Ctrl-C or `sys.exit` fails, the job must not start again.
+            if (interrupt := interrupt_behind(error)) is not None:
+                raise interrupt from None
+            raise
 
     # `_blocking` runs the function in the caller's thread and makes it awaitable.
     awaitable = cast("Callable[[Leadership], Awaitable[T]]", with_twin)

@@ -28,8 +28,10 @@ class TypedClient(Generic[T]):
 
     def __init__(self, client: RecipeMethods, codec: Codec[T]) -> None:
         if not isinstance(codec, Codec):
+            # The blocking client wraps callable arguments, so their `repr` would be confusing.
+            given = "a class or function" if callable(codec) else repr(codec)
             raise TypeError(
-                f"typed() needs kvorum.JSON, kvorum.TEXT or a Codec(encode, decode), not {codec!r}"
+                f"typed() needs kvorum.JSON, kvorum.TEXT or a Codec(encode, decode), not {given}"
             )
         self._client = client
         self._codec = codec

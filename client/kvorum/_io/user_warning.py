@@ -1,0 +1,34 @@
+"""Warnings that point to the application's line, from both clients."""
+
+import sys
+import warnings
+from types import FrameType
+
+from kvorum._io.loop_thread import waiting_thread
+
+
+def warn_application(message: str) -> None:
+    """Issue a `UserWarning` for the line of the application that called the current SDK method.
+
+    A `stacklevel` cannot do this, because a method of the blocking client runs in another thread.
+    """
+    frame = sys._getframe()
+    if (thread := waiting_thread()) is not None:
+        frame = sys._current_frames().get(thread.ident or 0, frame)
+    # A waiting thread can be inside a function of the standard library that the SDK has called.
+    while frame.f_back is not None and not _is_in_sdk(frame):
+        frame = frame.f_back
+    while frame.f_back is not None and _is_in_sdk(frame):
+        frame = frame.f_back
+    warnings.warn_explicit(
+        message,
+        UserWarning,
+        frame.f_code.co_filename,
+        frame.f_lineno,
+        module=frame.f_globals.get("__name__", "<string>"),
+        registry=frame.f_globals.setdefault("__warningregistry__", {}),
+    )
+
+
+def _is_in_sdk(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("kvorum.")
