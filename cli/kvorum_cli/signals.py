@@ -1,11 +1,14 @@
-"""Temporary signal handlers that run in the event loop."""
+"""Temporary signal handlers."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
+import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
+
+from kvorum_cli.exits import DIED_BY_SIGNAL
 
 
 def available_signals(*names: str) -> tuple[int, ...]:
@@ -20,9 +23,20 @@ def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) ->
     Signals that the parent process set to be ignored stay ignored.
     """
     loop = asyncio.get_running_loop()
+    with _handling(numbers, lambda number: loop.call_soon_threadsafe(action, number)):
+        yield
 
+
+def exiting_on_termination() -> AbstractContextManager[None]:
+    """Raise `SystemExit` on SIGTERM or SIGHUP during the block, so that its cleanup runs."""
+    numbers = available_signals("SIGTERM", "SIGHUP")
+    return _handling(numbers, lambda number: sys.exit(DIED_BY_SIGNAL + number))
+
+
+@contextmanager
+def _handling(numbers: Iterable[int], action: Callable[[int], object]) -> Iterator[None]:
     def handle(number: int, _frame: object) -> None:
-        loop.call_soon_threadsafe(action, number)
+        action(number)
 
     handled = [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
     before = {number: signal.signal(number, handle) for number in handled}

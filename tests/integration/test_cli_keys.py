@@ -2,6 +2,7 @@
 
 import io
 import json
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -65,6 +66,16 @@ def test_export_and_import_keep_bytes_ttls_and_shared_leases(
     assert store.revoke_lease(shared) == 12
 
 
+def test_shared_lease_gets_the_first_ttl_of_its_label(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    file = tmp_path / "keys.jsonl"
+    entries = [{"key": str(ttl), "value": "", "ttl": ttl, "lease": "x"} for ttl in (900, 100)]
+    file.write_text(json.dumps(entries))
+    kvorum("import", str(file))
+    assert store.lease_info(store.get("100").lease).ttl == 900
+
+
 async def test_export_omits_expired_key_but_keeps_refreshed_key(kv: AsyncClient) -> None:
     lease = await kv.grant_lease(100)
     await kv.put("expired", "1", lease=lease)
@@ -107,6 +118,23 @@ def test_failed_export_leaves_no_file_and_marks_a_pipe(kvorum: Shell, tmp_path: 
     assert not list(tmp_path.iterdir())
     assert run(["--endpoints", kvorum.endpoints, "export", *reserved]) == 5
     assert kvorum.capture.readouterr().out.decode() == INCOMPLETE_LINE
+
+
+@pytest.mark.parametrize(("file", "output"), [("-", INCOMPLETE_LINE), ("keys", "")])
+def test_terminated_export_leaves_no_file_and_marks_a_pipe(
+    tmp_path: Path, file: str, output: str
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(PATIENCE_SECONDS)
+        command = [sys.executable, "-m", "kvorum", "export", file, "--timeout", "600"]
+        command += ["--endpoints", f"127.0.0.1:{silent.getsockname()[1]}"]
+        with (
+            subprocess.Popen(command, stdout=subprocess.PIPE, cwd=tmp_path, text=True) as process,
+            silent.accept()[0],
+        ):
+            process.terminate()
+            assert (process.stdout.read(), process.wait()) == (output, 143)
+    assert not list(tmp_path.iterdir())
 
 
 def test_python_module_exports_silently_into_closed_pipe(cluster: Cluster, store: Client) -> None:

@@ -18,6 +18,7 @@ from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, export_line
 from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.settings import Command, UserPath, call, settings
+from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import key_count, write_json, write_line
 
 BATCH_ITEMS_MAX = 256
@@ -46,7 +47,7 @@ def export(file: str, prefix: str, force: bool) -> None:
         _export_to_standard_output(stem)
         return
     path = Path(file)
-    with new_file(path, force=force) as opened:
+    with exiting_on_termination(), new_file(path, force=force) as opened:
         count = call(lambda client: _write(client, stem, opened))
     if settings().json:
         write_json({"file": str(path), "keys": count})
@@ -57,7 +58,8 @@ def export(file: str, prefix: str, force: bool) -> None:
 def _export_to_standard_output(prefix: bytes) -> None:
     output = sys.stdout.buffer
     try:
-        call(lambda client: _write(client, prefix, output))
+        with exiting_on_termination():
+            call(lambda client: _write(client, prefix, output))
     except BaseException:
         if not output.isatty():
             with suppress(OSError):

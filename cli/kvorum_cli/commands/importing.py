@@ -239,7 +239,7 @@ class Writer:
                 show(key_count(self.written), done_bytes, self._spool.size_bytes)
 
     async def _write(self, client: AsyncClient, batch: list[Entry]) -> None:
-        ttls = {one.lease: one.ttl for one in batch if one.ttl and one.lease}
+        ttls = {one.lease: one.ttl for one in reversed(batch) if one.ttl and one.lease}
         await _finish_all(
             self._grant(client, label, ttl)
             for label, ttl in ttls.items()
