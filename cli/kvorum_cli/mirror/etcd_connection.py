@@ -172,7 +172,10 @@ class EtcdConnection:
         if status in RETRIED_STATUSES or any(phrase in text for phrase in RETRIED_PHRASES):
             self._leave(endpoint)
         elif "required revision" in text:
-            raise Interrupted(f"the {side.name} no longer has a revision that was being read")
+            raise Interrupted(
+                f"the {side.name} no longer has the revision that the mirror was reading; "
+                "the mirror will retry"
+            )
         elif "requested lease not found" in text:
             raise LeaseMissing(line)
         elif status is grpc.StatusCode.UNIMPLEMENTED:

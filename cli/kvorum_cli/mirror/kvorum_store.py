@@ -155,7 +155,8 @@ class KvorumStore:
             match error:
                 case kvorum.Compacted() | kvorum.FutureRevision():
                     raise Interrupted(
-                        f"the {side.name} no longer has a revision that was being read"
+                        f"the {side.name} no longer has the revision that the mirror was reading; "
+                        "the mirror will retry"
                     ) from None
                 case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
                     raise Interrupted(

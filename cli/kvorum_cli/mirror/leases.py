@@ -12,7 +12,8 @@ CONCURRENT_REQUESTS_MAX = 32
 
 
 class Leases:
-    """Copies leases with their id and TTL, and renews them in tasks of the group `tasks`.
+    """Copies the source cluster's leases to the destination cluster, with the same id and TTL.
+    Background tasks in the task group `tasks` renew the copies.
 
     A copy is never revoked, because other keys may use it. When the original ends, the source
     reports the deletion of its keys, and the copy expires.
@@ -40,13 +41,17 @@ class Leases:
         return [self._converted(entry) if entry.lease else entry for entry in entries]
 
     async def renew_all(self) -> None:
-        """Renew all copies now, so that none expires before its original after the mirror stops."""
+        """Renew every lease that was copied to the destination cluster, so that none expires before
+        its source lease after the mirror stops.
+        """
         async with asyncio.TaskGroup() as group:
             for lease in self.held:
                 group.create_task(self._renew(lease))
 
     async def restore(self, copy: int) -> bool:
-        """Grant the expired lease `copy` again. Return False if its original has ended too."""
+        """Grant the expired lease with the id `copy` again in the destination cluster. Return False
+        if the source lease from which it was copied has ended too.
+        """
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
 
@@ -85,7 +90,9 @@ class Leases:
         self.held.discard(lease)
 
     async def _renew(self, lease: int) -> float:
-        """Renew the copy of `lease` and return its TTL, or return 0 if the original has ended."""
+        """Renew the destination cluster's copy of the source lease `lease`, and return its TTL.
+        Return 0 if the source lease has ended.
+        """
         async with self._requests:
             if (state := await self._source.lease(lease)) is None:
                 return 0

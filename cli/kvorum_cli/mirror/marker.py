@@ -27,7 +27,9 @@ OWN_REVISIONS_MAX = 100
 
 
 class Marker(NamedTuple):
-    """The contents of a marker key. The default stands for an absent or unreadable marker."""
+    """The value of a marker key, in which a mirror records its last write to the destination. An
+    instance with default fields means that the key is absent or unreadable.
+    """
 
     origin: str = ""
     """A digest of the source's cluster id and the excluded prefixes."""
@@ -45,12 +47,14 @@ class Marker(NamedTuple):
     """The revision of the destination that wrote the marker; not part of the stored value."""
 
     def encode(self) -> bytes:
-        """Return the value of the marker key."""
+        """Return this record as JSON, to be stored in the destination cluster."""
         return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
 
     @classmethod
     def decode(cls, entry: Entry | None) -> "Marker":
-        """Return the marker that is stored in `entry`."""
+        """Parse the JSON value of `entry`. Return a `Marker` with default fields if `entry` is None
+        or its value is invalid.
+        """
         try:
             marker = (
                 cls(**json.loads(entry.value or b""), revision=entry.revision) if entry else cls()
@@ -84,7 +88,9 @@ def digest(data: bytes) -> str:
 
 
 class Markers:
-    """The markers of one mirror process, which copies `scope` from the cluster `source_id`."""
+    """Reads and writes the marker keys, which record in the destination which mirror process wrote
+    last. This process copies the keys in `scope` from the cluster `source_id`.
+    """
 
     def __init__(self, destination: Store, scope: Scope, source_id: int) -> None:
         self._destination = destination
@@ -99,7 +105,9 @@ class Markers:
         """The sum of the source's revisions, which the next write records."""
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
-        """Return the marker of `partition` as of `revision` (0 = now)."""
+        """Return the record of a mirror's last write to the destination's `partition`, as of
+        `revision` (0 = now).
+        """
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
@@ -151,13 +159,14 @@ class Markers:
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
     async def check_claim(self) -> None:
-        """Raise Stop if another mirror has replaced this one."""
+        """Raise Stop if another mirror process has taken over writing to the destination."""
         if (await self.read(min(self._written))).process != self._own.process:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write `entries` atomically with a new marker, or raise Stop if another mirror has taken
-        over. `large_key` announces a key that the caller will then write outside a txn.
+        """Write `entries` to `partition` in one txn that also updates the key that records the
+        mirror's last write. Raise Stop if another mirror has taken over. `large_key` is a key that
+        the caller will write next, outside a txn.
         """
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])
@@ -176,7 +185,9 @@ class Markers:
         return revision
 
     async def release(self) -> None:
-        """Delete the markers, so that the destination's keys count as those of other clients."""
+        """Delete this mirror's bookkeeping keys from the destination. A later mirror then treats
+        the copied keys as written by other clients.
+        """
         for entry in self._written.values():
             found = await self._destination.get(entry.key)
             if found and Marker.decode(found).process == self._own.process:

@@ -23,7 +23,7 @@ EXAMPLES_MAX = 20
 
 
 class _Finished(Exception):
-    """Ends the background tasks of an attempt that is complete."""
+    """Raised to cancel the mirror's background tasks when its work is complete."""
 
 
 @asynccontextmanager
@@ -56,8 +56,8 @@ def _store_of(side: Side, scope: Scope) -> Store:
 async def compare(
     source: Store, destination: Store, scope: Scope
 ) -> tuple[Counter[str], list[Pair]]:
-    """Compare snapshots of both clusters. Return the number of keys for each `Pair.difference`,
-    and the first keys that differ.
+    """Compare snapshots of both clusters. Return the number of keys for each kind of difference,
+    such as "missing" or "extra", and the first keys that differ.
     """
     stores = source, destination
     scans = [scope.scan(store, await store.revisions(scope.prefix)) for store in stores]

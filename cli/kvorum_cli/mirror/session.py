@@ -26,7 +26,7 @@ BUFFER_BYTES_MAX = 16 << 20
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
-    """The parts of a mirror that outlast a single attempt."""
+    """The connections and state that a mirror keeps when it restarts copying after a failure."""
 
     source: Store
     destination: Store
@@ -48,7 +48,9 @@ class ForeignWrite(Stop):
 
 
 class Session:
-    """Runs one attempt. Its background tasks belong to the group `tasks`."""
+    """Copies the source cluster to the destination and then applies its changes, until a cluster
+    fails. Background tasks run in the task group `tasks`.
+    """
 
     def __init__(self, mirror: Mirror, tasks: asyncio.TaskGroup) -> None:
         self._source, self._destination = mirror.source, mirror.destination
@@ -149,7 +151,9 @@ class Session:
                     self._markers.record_checked(changes.position)
 
     async def _handle_foreign_change(self, entry: Entry) -> None:
-        """Copy a key again if its lease has expired in the destination. Otherwise raise Stop."""
+        """Handle `entry`, a change in the destination that the mirror did not make. If a lease
+        expiry deleted the key, copy the key from the source again. Otherwise raise Stop.
+        """
         previous = await self._destination.get(entry.key, entry.revision - 1)
         async with self._writing:
             if entry.value is not None or previous is None or not previous.lease:
@@ -170,7 +174,10 @@ class Session:
             reached = sum(self._position.values())
             revisions = await self._source.revisions(self._scope.prefix)
             if sum(revisions.values()) < reached:
-                raise Interrupted("the revision of the source has decreased")
+                raise Interrupted(
+                    "the revision of the source cluster has decreased, "
+                    "so it was probably emptied or restored from a backup"
+                )
             lag.sample(time.monotonic(), revisions)
             await self._markers.check_claim()
             await asyncio.sleep(REPORT_SECONDS)

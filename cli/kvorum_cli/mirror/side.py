@@ -26,12 +26,12 @@ class Side:
 
     @property
     def login_options(self) -> str:
-        """The command-line options that select a user on this side."""
+        """The names of the command-line options that set the user and password for this cluster."""
         return f"--{self.name}-user and --{self.name}-password-file"
 
     @property
     def tls_options(self) -> str:
-        """The command-line options that configure TLS on this side."""
+        """The names of the command-line options that configure TLS for this cluster."""
         return f"--{self.name}-tls-ca, --{self.name}-tls-certificate and --{self.name}-tls-key"
 
 

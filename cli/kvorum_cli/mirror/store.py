@@ -103,7 +103,8 @@ class Store(Protocol):
         ...
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically if the key of `expected` still has that value.
+        """Put or delete `entries` atomically, but only if the key ``expected.key`` still has the
+        value ``expected.value``.
 
         Return the revision of the write, or 0 if the value differs. A retry of a write that was
         applied may return 0.

@@ -54,7 +54,9 @@ class Writer:
         self._progress = progress
 
     async def write(self, entries: Iterable[Entry]) -> None:
-        """Put or delete `entries`, which `Leases.prepare` has returned. Calls must not overlap."""
+        """Put or delete `entries` in the destination cluster. Their leases must already have been
+        copied with `Leases.prepare`. Do not call this method concurrently.
+        """
         by_partition = defaultdict(list)
         for entry in entries:
             by_partition[partition_in(self._destination, entry.key)].append(entry)
@@ -96,7 +98,9 @@ class Writer:
                 await self._write_alone(partition, batch[0])
 
     async def _write_alone(self, partition: int, entry: Entry) -> None:
-        """Write a value that may be so close to the request size limit that no txn can hold it."""
+        """Write the large `entry` with a plain put, because a txn that contains it might exceed the
+        destination's request size limit.
+        """
         await self._markers.write(partition, [], large_key=entry.key)
         try:
             await self._markers.put(partition, entry)
