@@ -158,3 +158,9 @@ async def test_paused_node_does_not_outlive_test_process(tmp_path: Path, ending:
             owner.kill()
         await eventually(port_is_free, "the node has exited")
         await eventually(data_is_deleted, "the data is deleted")
+
+
+def test_starting_a_cluster_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level("DEBUG", logger="kvorum"), Cluster(nodes=1) as cluster:
+        cluster.leader()
+    assert [record for record in caplog.records if record.name == "kvorum"] == []

@@ -10,6 +10,8 @@ from types import MappingProxyType
 from kvorum._blocking import Blocking
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
+from kvorum._core.log import SILENT
+from kvorum._io.environment import Environment
 from kvorum._io.loop_thread import LoopThread
 
 
@@ -24,6 +26,15 @@ class IsolatedClient(Client):
 
     def __init__(self, client: IsolatedAsyncClient) -> None:
         Blocking.__init__(self, client, LoopThread(client._caller.connections, client.close))
+
+
+class _SilentAsyncClient(IsolatedAsyncClient):
+    _environment = Environment(log=SILENT)
+
+
+def probe_client(endpoints: str, timeout: float) -> Client:
+    """Create a client for polling nodes. It adds nothing to the application's logs and traces."""
+    return IsolatedClient(_SilentAsyncClient(endpoints, timeout=timeout, tracing=False))
 
 
 def close_from_sync_code(client: AsyncClient) -> None:

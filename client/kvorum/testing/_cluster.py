@@ -12,7 +12,7 @@ from typing import Any, Self
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
 from kvorum._errors import KvorumError
-from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
+from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient, probe_client
 from kvorum.testing._node import POLL_SECONDS, WAIT_SECONDS, ClusterError, Node
 from kvorum.testing._ports import HOST, reserve_ports
 from kvorum.testing._watchdog import watchdog
@@ -157,7 +157,7 @@ class Cluster:
         for node in self.nodes:
             node._wait_until_responsive()
         try:
-            with self.client(timeout=WAIT_SECONDS) as kv:
+            with probe_client(self.endpoints, WAIT_SECONDS) as kv:
                 kv.count()  # needs a leader in every partition
         except KvorumError as error:
             raise self._error(

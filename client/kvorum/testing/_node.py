@@ -11,7 +11,7 @@ from pathlib import Path
 
 from kvorum._errors import KvorumError
 from kvorum._types import NodeStatus
-from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient
+from kvorum.testing._clients import probe_client
 
 WAIT_SECONDS = 60.0
 """The limit of every wait. It is long because test machines are often overloaded."""
@@ -187,8 +187,7 @@ class Node:
         """Return the status that the node reports, or None if it does not respond."""
         if self.paused or not self.running:
             return None
-        client = IsolatedAsyncClient(self.address, timeout=STATUS_SECONDS)
-        with IsolatedClient(client) as kv, suppress(KvorumError):
+        with probe_client(self.address, STATUS_SECONDS) as kv, suppress(KvorumError):
             return kv.status(self.address)
         return None
 
