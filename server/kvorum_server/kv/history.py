@@ -105,6 +105,12 @@ class History:
         current = next(currents, None)
         past = next(pasts, None)
         while current is not None or past is not None:
+            if past is None and current is not None:
+                # No history remains in the range, which is common. This skips the merge.
+                is_visible = mod_revision(current[1]) <= revision
+                yield (current[0][PREFIX_BYTES:], current[1]) if is_visible else None
+                current = next(currents, None)
+                continue
             keys = []
             if current is not None:
                 keys.append(current[0][PREFIX_BYTES:])

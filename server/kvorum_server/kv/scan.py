@@ -73,7 +73,15 @@ class Budget:
 class Page:
     """Builds the result of a range query. Call ``take`` for each row until it returns False."""
 
-    __slots__ = ("_budget", "_count_only", "_keys_only", "_limit_left", "result")
+    __slots__ = (
+        "_answer",
+        "_budget",
+        "_count",
+        "_count_only",
+        "_keys_only",
+        "_limit_left",
+        "result",
+    )
 
     def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
         """Create an empty page of range results. `budget` limits its items and bytes, and may be
@@ -83,7 +91,9 @@ class Page:
         """
         assert query.count_only or budget is not None, "a page of items needs a budget"
         self.result = result
-        result.range.revision = revision
+        self._answer = result.range
+        self._answer.revision = revision
+        self._count = 0
         self._budget = budget
         self._count_only = query.count_only
         self._keys_only = query.keys_only
@@ -93,7 +103,7 @@ class Page:
         """Add a key (`escaped`, in its storage encoding) and its `version` to this page of range
         results, and return True. If the page is full, set ``next_key`` to the key and return False.
         """
-        answer = self.result.range
+        answer = self._answer
         size = 0
         if not self._count_only:
             size = len(escaped) + (0 if self._keys_only else len(version))
@@ -103,7 +113,8 @@ class Page:
         self._limit_left -= 1
         if not self._count_only:
             fill_item(answer.items.add(), unescape(escaped), version, keys_only=self._keys_only)
-        answer.count += 1
+        self._count += 1
+        answer.count = self._count
         return True
 
 
