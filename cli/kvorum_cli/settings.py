@@ -206,7 +206,8 @@ def open_client(
 
 
 def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
-    """Return `(user, password, password_file)` for the global options `chosen`.
+    """Return `(user, password, password_file)` for logging in, based on the CLI's global options.
+    Prompt for the password if necessary.
 
     Prompt for the password if necessary.
 
@@ -401,7 +402,9 @@ class UserPath(click.Path):
 
 
 class Number(_IntegerType):
-    """A click type for an integer from `least` to `most`, inclusive."""
+    """A click type for an integer within inclusive bounds. `least` is the minimum, and `most` is
+    the maximum.
+    """
 
     name = "integer"
 
@@ -425,7 +428,9 @@ class Number(_IntegerType):
 
 
 class Seconds(_FloatType):
-    """A click type for a positive duration of at most `most` seconds. `zero` also allows 0."""
+    """A click type for a positive duration in seconds. `most` is the maximum. If `zero` is true, 0
+    is accepted too.
+    """
 
     name = "seconds"
 

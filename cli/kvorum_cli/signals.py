@@ -18,7 +18,8 @@ def available_signals(*names: str) -> tuple[int, ...]:
 
 @contextmanager
 def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) -> Iterator[None]:
-    """Call `action` in the event loop for each signal received during the block.
+    """Handle the signals listed in `numbers` while a ``with`` block runs. For each received signal,
+    call `action` in the event loop with the signal number.
 
     Signals that the parent process set to be ignored stay ignored.
     """

@@ -58,8 +58,8 @@ class Blocking(Generic[A_co]):
 
 
 def asynchronous(given: A | Blocking[A]) -> A:
-    """Return the asyncio SDK object that `given` wraps, such as the `Lock` of a `BlockingLock`. If
-    `given` is not a blocking wrapper, return it unchanged.
+    """Unwrap a blocking SDK object and return its asyncio counterpart, such as the `Lock` of a
+    `BlockingLock`. Return any other argument unchanged.
     """
     return given._original if isinstance(given, Blocking) else given
 
@@ -113,7 +113,8 @@ def acquiring(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
     release: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
-    """Create a blocking version of a method that acquires a resource, such as `Lock.acquire`.
+    """Create a blocking version of a coroutine method that acquires a resource, such as
+    `Lock.acquire`. An interrupt, such as Ctrl-C, does not leak the resource.
 
     A result of False means that nothing was acquired. If the thread is interrupted after the
     acquisition, `release` releases it.
@@ -127,7 +128,8 @@ def acquiring(
 
 
 def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
-    """Create a blocking version of a method that releases a resource, such as `Lock.release`.
+    """Create a blocking version of a coroutine method that releases a resource, such as
+    `Lock.release`. A single interrupt, such as Ctrl-C, does not cancel the release.
 
     The first interrupt waits for the release instead of cancelling it; a second one does not wait.
     """
@@ -168,7 +170,8 @@ def plain(method: Callable[Concatenate[A, P], T]) -> Method[A, P, T]: ...
 @overload
 def plain(method: Callable[Concatenate[A, P], B], twin: Twin[B, W]) -> Method[A, P, W]: ...
 def plain(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
-    """Create a blocking wrapper for `method`, a method that is not a coroutine.
+    """Expose an ordinary (non-async) method of an asyncio SDK class on that class's blocking
+    wrapper.
 
     The wrapper calls `method` in the event loop's thread and waits for the result.
     """
@@ -194,8 +197,8 @@ def iterating(method: Callable[Concatenate[A, P], AsyncIterator[T]]) -> Method[A
 
 
 class Attribute(Protocol[T_co]):
-    """The static type of a read-only property of a blocking wrapper. It tells type checkers that
-    reading the property gives a `T_co`.
+    """A protocol for type checkers that describes a read-only property of a blocking wrapper. The
+    type parameter is the type of the property's value.
     """
 
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
@@ -206,7 +209,8 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Create a wrapper property that reads the property `of` from the wrapped async object.
+    """Expose a property of an asyncio SDK class on that class's blocking wrapper. The argument `of`
+    is the original property.
 
     Type checkers see an argument such as `Lock.token` as a function that takes a `Lock`. The
     property is read in the caller's thread, so it must not modify anything or wait.
@@ -317,7 +321,9 @@ class BlockingContext(Blocking[C_co]):
             error: BaseException | None,
             traceback: TracebackType | None,
         ) -> bool | None:
-            """Exit the `with` block. Declared only for type checkers; `_Exit` implements it."""
+            """Exit the `with` block. This declaration is only for type checkers; a descriptor
+            provides the method at run time.
+            """
 
     else:
         __exit__ = _Exit()

@@ -135,7 +135,9 @@ def inspect(file: Path) -> None:
 
 
 def _read(file: Path) -> BackupContents:
-    """Verify the whole file and return its summary. Raise Stop on failure."""
+    """Verify a whole backup file, and return a summary of its contents. Raise Stop if the file is
+    invalid or unreadable.
+    """
     try:
         with file.open("rb") as opened, progress_bar("reading") as show:
 

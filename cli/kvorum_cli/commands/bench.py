@@ -117,7 +117,7 @@ def draw_bar(phase: str, share: float, operations: int, per_second: float) -> No
 
 
 def report_lines(report: Report) -> list[str]:
-    """Return the lines of the text report."""
+    """Format the results of a benchmark run as lines of text."""
     plan = report.plan
     lines = [
         f"{plan.operation} · {plan.in_flight} in flight · {plan.value_bytes}-byte values · "

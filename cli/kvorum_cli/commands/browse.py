@@ -116,7 +116,8 @@ def du(prefix: str, delimiter: bytes, depth: int, human: bool) -> None:
 async def usage_by_prefix(
     items: AsyncIterator[Item], prefix: bytes, delimiter: bytes, depth: int
 ) -> AsyncIterator[Usage]:
-    """Sum `items`, which are sorted by key, for `prefix` and up to `depth` levels below it.
+    """Yield the key count and total size for `prefix` and for each longer prefix that ends in
+    `delimiter`. `depth` limits how many levels deep to go. `items` must be sorted by key.
 
     Yield each prefix after the longer prefixes that it contains, so `prefix` itself comes last.
     """

@@ -317,7 +317,7 @@ def describe_certificate(certificate: Certificate) -> str:
 
 
 def _print_issued(made: Made, days: int, password: str = "") -> None:
-    """Print the paths of the newly issued certificate `made`.
+    """Print the file paths and a description of a newly issued certificate.
 
     If a PKCS #12 file for browsers was also created, `password` is the password of that file.
     """

@@ -68,7 +68,9 @@ def doctor(data: Path | None) -> None:
 
 
 def _existing(data: Path | None) -> Path:
-    """Return the directory or its nearest existing parent; a new node may not have one yet."""
+    """Return a node's data directory. If that directory does not exist yet, return its nearest
+    existing parent.
+    """
     directory = (data or Path(DATA_DEFAULT)).absolute()
     while not directory.is_dir():
         directory = directory.parent

@@ -109,5 +109,5 @@ def leader_line(leader: Participant | None) -> str:
 
 
 def json_leader(leader: Participant) -> dict[str, object]:
-    """Return the JSON form of the leader."""
+    """Return the fencing token and the value of an election's leader, for JSON output."""
     return {"token": leader.token, **json_field("value", leader.value)}

@@ -96,7 +96,9 @@ async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:
 
 
 class Expiries:
-    """Looks up when the keys of an export expire, and remembers the result for shared leases."""
+    """Looks up the remaining TTL of each exported key. The TTL of a lease that several keys can
+    share is cached.
+    """
 
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
@@ -115,7 +117,9 @@ class Expiries:
         ]
 
     async def _leased_entry(self, item: Item) -> Entry | None:
-        """Return the entry for `item`, which has a lease, or None if the key has expired."""
+        """Return the export record of a key that has a lease, including the remaining TTL. Return
+        None if the key has expired.
+        """
         lease = item.lease
         for _ in range(LOOKUP_ATTEMPTS):
             if lease in self._shared:

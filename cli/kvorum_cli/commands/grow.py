@@ -73,7 +73,8 @@ def grow(nodes: int, data: Path) -> None:
 
 
 def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
-    """Return TLS settings with the given certificate, or else the one that ``kvorum up`` issued.
+    """Return the TLS settings for connecting to a local cluster, or False if it uses plaintext. A
+    client certificate that the user has configured overrides the one from ``kvorum up``.
 
     Environment variables apply only if they name this cluster's CA, because the shell may be set up
     for another cluster.
@@ -89,8 +90,8 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
 
 
 async def _grow(client: AsyncClient, cluster: LocalCluster, nodes: int) -> list[str]:
-    """Add and start nodes until the local cluster has `nodes` nodes. Wait until the data is
-    rebalanced, and return the names of the new nodes.
+    """Add and start nodes in a local cluster, and return the names of the new nodes once the data
+    is rebalanced. `nodes` is the total number of nodes to reach.
     """
     known = await client.membership()
     members = {member.name for member in known.members}

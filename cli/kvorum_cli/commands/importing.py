@@ -158,8 +158,10 @@ def _read(file: BinaryIO, name: str, spool: Spool, old: bytes, new: bytes) -> No
 
 
 def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
-    """Return `key` with the prefix `new` instead of `old`. Raise `InputError` for the line with the
-    number `line` if `key` lacks the prefix or the result is not a valid key.
+    """Replace the prefix of an imported key: remove `old`, and prepend `new`.
+
+    Raise `InputError` if the key lacks the old prefix, or if the new key is invalid. `line` is the
+    input line number to report.
     """
     if not key.startswith(old):
         raise InputError(
@@ -179,7 +181,9 @@ def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
 
 
 async def _check_limits(client: AsyncClient, spool: Spool) -> None:
-    """Raise `InputError` if the cluster would reject the largest key or value or an extreme TTL."""
+    """Raise `InputError` if an import exceeds the cluster's limits on key size, value size or TTL.
+    Only the most extreme entries are tested, and nothing is written.
+    """
     for line, entry in sorted({extreme[1:] for extreme in spool.extremes.values()}, key=_line_of):
         try:
             # A node checks both branches of a txn, but without conditions this one never runs.
@@ -193,7 +197,9 @@ def _line_of(numbered: tuple[int, Entry]) -> int:
 
 
 async def _count_existing(client: AsyncClient, spool: Spool) -> int:
-    """Check the limits, and return the number of entries in `spool` whose key already exists."""
+    """Return how many entries of an import have a key that already exists in the cluster. Raise
+    `InputError` if an entry exceeds the cluster's size or TTL limits.
+    """
     await _check_limits(client, spool)
     existing = done_bytes = 0
     with progress_bar("comparing") as show:
@@ -216,7 +222,7 @@ def _report_dry_run(count: int, existing: int) -> None:
 
 
 class Writer:
-    """Writes the entries of `spool` to the cluster, and counts them."""
+    """Writes the parsed entries of an import file to the cluster, and counts the written keys."""
 
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
@@ -228,7 +234,9 @@ class Writer:
         """The number of keys that were not written because their new lease had already expired."""
 
     async def run(self, client: AsyncClient) -> None:
-        """Check the limits, and then write all entries."""
+        """Write all imported entries to the cluster. If an entry exceeds the cluster's size or TTL
+        limits, raise `InputError` before writing anything.
+        """
         await _check_limits(client, self._spool)
         self.has_started = True
         done_bytes = 0

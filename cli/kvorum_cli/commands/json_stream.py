@@ -84,7 +84,8 @@ class JsonStream:
         return found
 
     def elements(self, closing: str) -> Iterator[None]:
-        """Step through the array or object at the cursor, which ends with the character `closing`.
+        """Iterate over the JSON array or object at the cursor. `closing` is "]" for an array and
+        "}" for an object.
 
         Yield with the cursor at each element or member; the caller must consume it.
         """
@@ -136,8 +137,10 @@ class JsonStream:
         self._position = position
 
     def _read_more(self) -> bool:
-        """Discard the consumed text and read at least as much as remains. Return False at the end
-        of the file.
+        """Read the next chunk of the file into the buffer, and drop the text that is already
+        parsed. Return False if the end of the file was reached earlier.
+
+        The chunk is at least as large as the unparsed text in the buffer.
         """
         if self._is_at_end:
             return False

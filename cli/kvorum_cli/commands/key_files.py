@@ -86,7 +86,9 @@ class EntryReader:
             yield self._entry(self._stream.line, self._stream.value())
 
     def _object(self) -> Iterator[tuple[int, Entry]]:
-        """Read a top-level object, which is either one entry or contains an array of entries."""
+        """Parse one top-level JSON object of an import file, and yield `(line number, entry)` for
+        each key. The object describes either one key or an array of keys.
+        """
         stream, line = self._stream, self._stream.line
         fields: dict[str, object] = {}
         has_array = False
@@ -160,7 +162,9 @@ class EntryReader:
 
 
 def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
-    """Decode the field `name`, which is "key" or "value", of the entry `fields`."""
+    """Return the key or the value of an imported JSON object as bytes. `fields` is the parsed
+    object, and `name` is "key" or "value".
+    """
     if name not in fields:
         remedy = _FORMATS if name == "key" else "add it, or run the scan without --keys-only"
         raise InputError(line, f'the entry has no field "{name}"; {remedy}')

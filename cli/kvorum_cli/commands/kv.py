@@ -244,7 +244,7 @@ class _TextItems:
 
 
 class _JsonItems:
-    """Streams all items as one JSON object."""
+    """Prints the key-value pairs of a scan as they arrive, inside a single JSON object."""
 
     def __init__(self, keys_only: bool) -> None:
         self._keys_only = keys_only
@@ -398,7 +398,9 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
 
 
 def read_file(path: str, most: int = VALUE_BYTES_MAX) -> bytes:
-    """Read a file, or standard input for ``-``. Raise Stop if it exceeds `most` bytes."""
+    """Return the contents of the file at `path`, or of standard input if `path` is ``-``. `most` is
+    the size limit in bytes; raise Stop if the input is larger.
+    """
     if path == STANDARD_INPUT:
         if sys.stdin.isatty():
             write_note("reading from the terminal; end with Ctrl-D")

@@ -99,7 +99,7 @@ class Report:
         return [*found, ("max", ordered[-1][0] / 1000)]
 
     def as_json(self) -> dict[str, object]:
-        """Return the JSON form of the report."""
+        """Return the parameters and results of this benchmark run, for JSON output."""
         latencies = self.latencies_ms() if self.operations else []
         return {
             "operation": self.plan.operation,
@@ -187,7 +187,9 @@ async def _fill(
 async def _run_for(
     phase: str, seconds: float, in_flight: int, calls: Iterator[Call], progress: Progress | None
 ) -> tuple[float, Samples]:
-    """Run `in_flight` workers for `seconds`, and return the elapsed time and the samples."""
+    """Run one phase of a benchmark with `in_flight` concurrent workers. Return the elapsed seconds,
+    and the recorded call timings and failures.
+    """
     samples = Samples()
     started = perf_counter_ns()
     until = started + int(seconds * NANOSECONDS)

@@ -89,8 +89,7 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Acquire `wanted`, a lock or an election's leadership, for the duration of an `async with`
-    block.
+    """Hold a lock or an election's leadership for the duration of an `async with` block.
 
     While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
     or if it is held and `wait` is false.

@@ -383,7 +383,6 @@ def _print_result(answer: dict[str, object], line: str) -> None:
 def _print_start_command(
     name: str, address: str, membership: Membership, answer: dict[str, object]
 ) -> None:
-    """Print the command that starts the new node."""
     members = [one.address for one in membership.members if not one.leaving and one.name != name]
     join = as_typed(",".join(members))
     command = f"kvorum-server --name {as_typed(name)} --listen {as_typed(address)} --join {join}"
@@ -431,7 +430,8 @@ def _wait_for(missing: Callable[[Membership], str], done: str) -> None:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Poll the membership and show progress until a change is complete, then print `done`.
+    """Poll the cluster until a membership change is complete, and show the progress meanwhile.
+    `done` is the message to print at the end.
 
     `missing` describes the remaining work, or returns an empty string if there is none.
     """

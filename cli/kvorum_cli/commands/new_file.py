@@ -15,7 +15,8 @@ from kvorum_proto.user_files import private_opener
 
 @contextmanager
 def new_file(file: Path, *, force: bool) -> Iterator[BinaryIO]:
-    """Open a private temporary file. If the block succeeds, sync it and rename it to `file`.
+    """Open a temporary file that only its owner can access. If the ``with`` block succeeds, sync
+    the temporary file and rename it to `file`.
 
     Raise Stop if `file` cannot be written, or if it exists and `force` is false.
     """

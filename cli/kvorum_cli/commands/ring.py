@@ -87,7 +87,7 @@ def _show_key(key: str) -> None:
 
 
 def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
-    """Return the summary line, the node table and the partition table."""
+    """Return the output of ``kvorum ring``: a summary line, a node table and a partition table."""
     has_zones = any(node.zone for node in view.nodes)
     has_weights = any(node.weight != 1 for node in view.nodes)
     columns = [*NODE_COLUMNS, *(["ZONE"] * has_zones), *([">WEIGHT"] * has_weights)]

@@ -127,7 +127,9 @@ def resolve(transaction: str) -> None:
 
 
 def conclusion(outcome: str, info: TransactionInfo | None) -> str:
-    """Describe the outcome of a transaction in one line."""
+    """Return a one-line message that explains whether a transaction is committed, aborted or
+    pending, or too old for its outcome to be stored.
+    """
     match outcome:
         case "committed":
             return "committed: its writes will be visible in all partitions shortly"
@@ -142,8 +144,8 @@ def conclusion(outcome: str, info: TransactionInfo | None) -> str:
 
 
 def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo | None:
-    """Return the transaction in `found` whose ID starts with `beginning`, or None if there is none.
-    Raise Stop if several match.
+    """Return the transaction whose ID has the prefix `beginning`, or None if there is none. `found`
+    is the list to search. Raise Stop if several transactions match.
     """
     matching = [one for one in found if one.id.startswith(beginning)]
     if len(matching) > 1:

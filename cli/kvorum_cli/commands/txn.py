@@ -141,7 +141,9 @@ async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
 
 
 def operations_that_ran(program: Txn, result: TxnResult) -> Sequence[Operation]:
-    """Return the operations of the branch that ran; each has one result."""
+    """Return a txn's ``then`` operations if its conditions held, and otherwise its ``else``
+    operations. Each returned operation has one result.
+    """
     branch = program.then if result.succeeded else program.otherwise
     assert len(branch) == len(result.results), "an operation of a txn has one result"
     return branch
@@ -214,7 +216,7 @@ def _shown(key: str | bytes) -> str:
 
 
 def json_result(program: Txn, result: TxnResult) -> dict[str, object]:
-    """Return the JSON form of the result."""
+    """Return the result of ``kvorum txn`` for JSON output, including each operation's result."""
     return {
         "succeeded": result.succeeded,
         "revision": result.revision,

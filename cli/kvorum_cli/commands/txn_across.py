@@ -40,8 +40,8 @@ SPREAD = "the keys are in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
-    """Run the conditions and operations of `program` in a transaction that may span partitions.
-    Return the same result as ``AsyncClient.txn``, except that all revisions are 0.
+    """Run the parsed input of ``kvorum txn`` in a transaction that may span partitions. Return a
+    `TxnResult` in which all revisions are 0.
 
     `reason` explains why a plain txn failed; it is used in error messages.
     """
@@ -81,8 +81,8 @@ def check_operation(operation: Operation, reason: str) -> None:
 
 
 def holds(compare: Compare, item: Item | None) -> bool:
-    """Return whether `item` (None for a missing key) meets the condition `compare`, using the same
-    rules as the server.
+    """Evaluate one condition of a txn on the client, with the same rules as the server. `item` is
+    the current state of the compared key, or None if that key does not exist.
 
     >>> from kvorum import AsyncClient
     >>> item = Item(b"a", b"5", 2, 7, 3)
@@ -133,8 +133,8 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
 
 
 async def _scan(t: Transaction, scan: Scan) -> ScanResult:
-    """Run `scan` in the cross-partition transaction `t`. Return the same result as a `Scan` in
-    ``AsyncClient.txn``.
+    """Read a range of keys inside a cross-partition transaction. The result has the same form as
+    that of a range read in ``AsyncClient.txn``.
 
     A count ignores the limit, and a scan that stops at its limit reports the next key.
     """

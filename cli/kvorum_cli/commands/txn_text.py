@@ -92,11 +92,13 @@ class Statement:
     warn: Warn
 
     def error(self, message: str) -> TxnSyntaxError:
-        """Return a syntax error for this line."""
+        """Return a `TxnSyntaxError` with `message` and this statement's line number."""
         return TxnSyntaxError(self.line, message)
 
     def take(self, what: str) -> Word:
-        """Consume and return the next word. `what` names it in the error if it is missing."""
+        """Consume and return the next word of this input line. If no word is left, raise a syntax
+        error. `what` is a description of the expected word, for the error message.
+        """
         if not self.words:
             raise self.error(f"incomplete statement: {what} is missing at the end of the line")
         return self.words.pop(0)

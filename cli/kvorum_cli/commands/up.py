@@ -114,7 +114,9 @@ def up(
 
 
 def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
-    """Return the nodes to start. Raise Stop if the cluster is already running."""
+    """Return the nodes of a local cluster that are not running. Raise Stop if any node is running,
+    unless `detach` is set and some nodes remain to be started.
+    """
     left_out = cluster.exclude_lost_nodes()
     if left_out:
         write_note(

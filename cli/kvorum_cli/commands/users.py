@@ -336,7 +336,7 @@ def _access_of(right: Grant) -> str:
 
 
 def keys_of(right: Grant) -> str:
-    """Describe the keys to which the permission `right` applies.
+    """Describe the key or key range that a permission covers, for display.
 
     >>> from kvorum import Grant
     >>> keys_of(Grant(b"a/", b"a0")), keys_of(Grant(b"a")), keys_of(Grant(b"a", b"c"))

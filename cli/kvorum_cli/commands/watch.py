@@ -42,7 +42,9 @@ class Place(Number):
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
-        """Parse a revision, or a JSON object with one revision per partition."""
+        """Parse the start position of a watch: either one revision, or a JSON object that maps
+        partition numbers to revisions.
+        """
         if not value.startswith("{"):
             return super().convert(value, parameter, context)
         try:
@@ -179,7 +181,7 @@ async def run_for(
 
 
 def variable(key: bytes) -> str:
-    """Convert `key` to a string that can be stored in an environment variable.
+    """Decode `key` with the file system encoding, for use in an environment variable.
 
     The key is escaped only if it contains a NUL byte.
     """

@@ -65,7 +65,8 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Update the stored member addresses while an `async with` block runs.
+        """Keep this object's list of cluster member addresses up to date around an `async with`
+        block. The addresses come from `client`.
 
         They are updated in the background when `client` first connects, and again when the block
         ends. Neither update waits for an unreachable cluster.
@@ -90,8 +91,8 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter the context manager `taking`, which acquires a lock or a queue job, and yield that
-        lock or job.
+        """Acquire a lock or a queue job, and yield it. `taking` is the context manager that
+        performs the acquisition.
 
         The stored addresses of the cluster members are refreshed after the acquisition, because
         waiting for it may take long.

@@ -78,7 +78,7 @@ class EventCommand:
         return process.returncode
 
     async def _wait_for(self, waiting: Coroutine[Any, Any, object]) -> None:
-        """Run the coroutine `waiting` to completion, even if the current task is cancelled.
+        """Run a coroutine to completion, even if the current task is cancelled.
 
         The cancellation is recorded and handled later, so that this process keeps forwarding
         signals to the running command.
@@ -98,7 +98,9 @@ class EventCommand:
             self._pass_on(number)
 
     def _end_by(self, number: int) -> None:
-        """Restore the original signal handlers, then send signal `number` to this process."""
+        """Let a signal take its normal effect on this process: restore the original handlers, then
+        raise the signal. `number` is the signal number.
+        """
         self._stack.close()
         signal.raise_signal(number)
 
@@ -126,7 +128,9 @@ class EventCommand:
         _send_to(family, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
-        """Return the PIDs of the command's remaining processes."""
+        """Return the PIDs of the processes that still run for the current watch event: the user's
+        shell command and its descendants.
+        """
         process = self._process
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []

@@ -64,8 +64,8 @@ class Schedule(NamedTuple):
         )
 
     def pause(self, remaining: float) -> float:
-        """Return how many seconds to sleep before checking a lease that has `remaining` seconds
-        left, or 0 if the command must get SIGTERM now.
+        """Return how many seconds to sleep before the next check of a lease with `remaining`
+        seconds left. Return 0 if the child process that depends on the lease must get SIGTERM now.
         """
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
@@ -97,8 +97,8 @@ async def run_while_held(
     stdin: BinaryIO | None = None,
     must_succeed: bool = False,
 ) -> int:
-    """Acquire a lock, an election's leadership or a queue job by entering the context manager
-    `taking`. Run `command`, release the resource, and return the command's exit code.
+    """Run `command` while holding a lock, an election's leadership or a queue job. Return the
+    command's exit code. `taking` is the context manager that acquires and releases the resource.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
     additional environment variables. `stdin` replaces the inherited standard input.
@@ -224,7 +224,8 @@ class HeldCommand:
         return "was lost" if held.lost.is_set() else "could not be renewed"
 
     def _allow(self, seconds: float) -> None:
-        """Tell the watchdog process when to kill the user's command.
+        """Send a new deadline to the watchdog process. The watchdog kills the child command if that
+        deadline passes.
 
         The command's lease expires in `seconds`, and the kill time is shortly before that.
         """
@@ -245,7 +246,9 @@ class HeldCommand:
         return killed and self._watchdog.returncode == watchdog.OVERDUE
 
     def _check_child(self) -> None:
-        """Handle SIGCHLD: check whether the command has stopped or exited."""
+        """Handle SIGCHLD. If the child command has exited, record its exit code. If it was
+        suspended, apply terminal job control.
+        """
         while not self._ended.done():
             group, status = os.waitpid(self._group, os.WNOHANG | os.WUNTRACED)
             if not group:
@@ -259,7 +262,7 @@ class HeldCommand:
             self._terminal.take_back(group)
 
     async def _end(self) -> None:
-        """Terminate the user's command and its process group, and wait for them to exit.
+        """Terminate the child command and its process group, and wait for them to exit.
 
         Idempotent.
         """

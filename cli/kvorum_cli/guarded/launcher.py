@@ -17,7 +17,8 @@ CANNOT_RUN = 126
 
 
 def wait(pipe: int) -> dict[str, str] | None:
-    """Wait for the parent to send the command's environment variables on `pipe`, and return them.
+    """Wait until the parent process sends environment variables on `pipe`, and return them. They
+    are meant for the command that this process will execute.
 
     Return None if the pipe closes without data, which means that the command must not run.
     """
@@ -27,7 +28,9 @@ def wait(pipe: int) -> dict[str, str] | None:
 
 
 def become(path: str, command: list[str]) -> None:
-    """Replace this process with a program. Raise OSError if it cannot be run."""
+    """Replace this process with the executable at `path`. `command` is the full argument list.
+    Raise OSError if the executable cannot be run.
+    """
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # undo Python's SIG_IGN for the program
         signal.signal(number, signal.SIG_DFL)
     try:

@@ -53,7 +53,7 @@ class Terminal:
             return False
 
     def lend_all(self, group: int) -> None:
-        """Make process group `group` the terminal's foreground group, but only if standard input,
+        """Move a process group to the terminal's foreground. Do nothing unless standard input,
         output and error are all terminals.
         """
         if all(map(os.isatty, STANDARD_STREAMS)):
@@ -67,8 +67,8 @@ class Terminal:
         return self._give(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
-        """If process group `group` is in the terminal's foreground, move this process's group there
-        instead and return True. Otherwise return False.
+        """Transfer control of the terminal from the process group `group` to this process's group.
+        Return True, or False if that group was not in the foreground.
         """
         return self._give(group, os.getpgrp())
 
@@ -80,7 +80,7 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Handle a child command that was suspended, for example by Ctrl-Z.
+        """Apply terminal job control after a child command was suspended, for example by Ctrl-Z.
 
         `group` is the command's process group, and `number` is the signal that suspended it.
 

@@ -33,7 +33,11 @@ It does not start with ``KVORUM_``, because nodes validate all such variables.
 
 
 def now() -> float:
-    """Return seconds on a clock that includes system suspend, like ``kvorum_proto.clock``."""
+    """Return the time in seconds on a monotonic clock. Where the system supports it, the clock
+    keeps counting during system suspend.
+
+    This matches ``kvorum_proto.clock``.
+    """
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -48,8 +52,8 @@ def new_marker() -> str:
 
 
 def guard(group: int, marker: str, pipe: int) -> int:
-    """Run the watchdog: terminate process group `group` when its deadline passes, or when the
-    parent process closes `pipe`.
+    """Run the watchdog process's main loop. Terminate the process group `group` when a deadline
+    passes or the parent process closes `pipe`.
 
     The parent process sends deadlines on `pipe`, and each replaces the previous one. Return the
     watchdog's exit code: OVERDUE if the deadline passed, else 0.
@@ -63,7 +67,8 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Wait for the parent process to send new kill deadlines on `pipe`, and return the raw bytes.
+    """Wait for data from the parent process on `pipe`, and return the raw bytes. They encode new
+    deadlines for killing the supervised command.
 
     Return b"" if the current deadline `until` passes first or the pipe is closed.
     """
@@ -78,8 +83,8 @@ def _next(pipe: int, until: float) -> bytes:
 
 
 def end(leader: int, marker: str, until: float) -> None:
-    """Terminate the process `leader`, its process group and its descendants. Send SIGTERM, wait for
-    a grace period, then send SIGKILL.
+    """Terminate a process, its process group and its descendants. `leader` is the PID of that
+    process. Send SIGTERM, wait for a grace period, then send SIGKILL.
 
     The grace period ends no later than the deadline `until`. If that deadline has already passed,
     send only SIGKILL.
@@ -97,7 +102,8 @@ def end(leader: int, marker: str, until: float) -> None:
 
 
 def groups_below(leader: int, marker: str = "") -> set[int]:
-    """Return the process groups of the process `leader` and of its descendants.
+    """Return the process group IDs of a process and of its descendants. `leader` is the PID of that
+    process.
 
     Processes that have `marker` in their environment count as descendants. Jobs of an interactive
     shell and commands under ``timeout`` have their own groups. Daemons that started a new session
@@ -107,7 +113,8 @@ def groups_below(leader: int, marker: str = "") -> set[int]:
 
 
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
-    """Find a command's processes and their descendants. Map each PID to its process group ID.
+    """Return a map from PID to process group ID for all processes of one child command, including
+    descendants.
 
     The command's processes are `ancestors` and those with `marker` in their environment.
 
@@ -139,7 +146,7 @@ def _processes() -> Iterator[tuple[int, int, int, int]]:
 
 
 def _has(process: int, marker: str) -> bool:
-    """Return whether the environment of the process with PID `process` contains `marker`.
+    """Return whether a process was started with `marker` in its environment. `process` is the PID.
 
     `marker` is a unique string that one command and its descendants inherit. Return False for a
     zombie process.

@@ -110,8 +110,8 @@ class Manifest:
         return dataclasses.replace(self, dns=True)
 
     def grown(self, nodes: int) -> Manifest:
-        """Return a copy of this cluster configuration, extended to `nodes` nodes. Raise Stop if a
-        port is out of range.
+        """Return a copy of this cluster configuration with more nodes. `nodes` is the new total.
+        Raise Stop if a new node would need a port above 65535.
         """
         known = (*self.nodes, *self.lost)
         last = max(int(node.name.removeprefix("n")) for node in known)
@@ -146,8 +146,8 @@ class Wanted:
     tls: bool | None = None
 
     def manifest(self) -> Manifest:
-        """Return the node list and options for a new local cluster. Raise Stop if the options are
-        invalid.
+        """Build the configuration of a new local cluster from the options of ``kvorum up``. Raise
+        Stop if those options are invalid.
         """
         nodes = self.nodes or NODES_DEFAULT
         base_port = self.base_port or BASE_PORT_DEFAULT
@@ -303,8 +303,8 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Extend the local cluster's node list to `nodes` nodes. Then start each node in
-        `newcomers` that is not running yet.
+        """Add nodes to the local cluster's configuration; `nodes` is the new total. Then start each
+        node in `newcomers` that is not running yet.
 
         Raise Stop on failure.
         """
@@ -351,8 +351,9 @@ class LocalCluster:
         return left_out
 
     def _move_aside(self, node: LocalNode, why: str) -> None:
-        """Remove `node` from the local cluster's node list. Keep its data by renaming its directory
-        to ``NAME.WHY-NUMBER``.
+        """Remove `node` from the local cluster's node list, and keep its data in a renamed
+        directory. `why` is a label for the new directory name, which has the form
+        ``NODE.LABEL-NUMBER``.
         """
         data = self.directory / node.name
         number = 1
@@ -365,7 +366,9 @@ class LocalCluster:
         self.manifest = dataclasses.replace(self.manifest, nodes=nodes)
 
     def has_left(self, name: str) -> bool:
-        """Return whether a child node exited with code 0, which means that it was removed."""
+        """Return whether the node `name` was started by this process and has exited with code 0.
+        That exit code means that the node was removed from the cluster.
+        """
         pid = self.pid_of(name)
         return any(child.pid == pid and child.poll() == 0 for child in self._children)
 
@@ -590,7 +593,7 @@ def load_manifest(directory: Path) -> Manifest | None:
 
 
 def _replace(path: Path, content: str) -> None:
-    """Replace a file atomically."""
+    """Atomically replace the file at `path` with `content` and a final newline."""
     fresh = path.with_name(f"{path.name}.new")
     with open(fresh, "w", encoding="utf-8", opener=private_opener) as file:
         file.write(content + "\n")

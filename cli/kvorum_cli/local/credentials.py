@@ -71,7 +71,9 @@ def _is_good(files: Files, ca: Certificate) -> bool:
 
 
 def _read(files: Files) -> Certificate | None:
-    """Load the certificate from `files`. Return None if it is missing, unreadable or expiring."""
+    """Load an existing certificate. Return None if it is missing, unreadable or due for renewal, or
+    if its private key file is missing.
+    """
     if not files.key.exists() or not files.certificate.exists():
         return None
     try:

@@ -109,7 +109,8 @@ async def run_detached(
     settings: Settings,
     directory_lock: ExitStack,
 ) -> None:
-    """Start the nodes in `missing` in the background, and return once the whole cluster serves.
+    """Start nodes of a local cluster in the background, and wait until the whole cluster can serve
+    requests. `missing` lists the nodes to start.
 
     If no node serves, or a termination signal arrives first, stop these nodes and raise Stop. If
     only some nodes fail, leave the others running and raise Stop. `directory_lock` is released once
@@ -148,7 +149,9 @@ async def run_detached(
 
 
 async def _until_settled(cluster: LocalCluster) -> list[NodeView]:
-    """Wait until all running nodes are serving or startup has failed; return their statuses."""
+    """Wait until the nodes of a local cluster can serve requests, or until startup fails or times
+    out. Return the last status of each node.
+    """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + START_SECONDS_MAX
     async with AsyncClient(cluster.manifest.endpoints, tls=cluster.tls, tracing=False) as client:
@@ -335,7 +338,9 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
 
 
 def program() -> str:
-    """Return the name of this program if it is on PATH, otherwise its path."""
+    """Return the program name to show in suggested shell commands. This is "kvorum", or the
+    script's path if PATH does not lead to the running script.
+    """
     called = Path(sys.argv[0])
     found = shutil.which("kvorum")
     if called.name != "kvorum" or (found and Path(found).resolve() == called.resolve()):

@@ -95,7 +95,10 @@ class EtcdConnection:
     async def _with_failover(
         self, attempt: Callable[[grpc.aio.Channel, Metadata], Awaitable[T]]
     ) -> T:
-        """Retry `attempt` until the timeout has passed and each endpoint has failed twice."""
+        """Call the function `attempt` and return its result. After a retryable failure, try the
+        next endpoint. Raise `Interrupted` after the timeout, but only after at least two tries per
+        endpoint.
+        """
         side, reasons = self._side, {}
         deadline, attempts = time.monotonic() + side.timeout, 0
         while attempts < 2 * len(side.endpoints) or time.monotonic() < deadline:
@@ -164,7 +167,9 @@ class EtcdConnection:
             self.endpoint, self._token = next(self._rotation), None
 
     def _handle_failure(self, endpoint: str, status: grpc.StatusCode | None, text: str) -> None:
-        """Move on to the next endpoint if a retry can help. Otherwise raise the matching error."""
+        """Handle a failed gRPC call to etcd. If a retry can help, switch to the next endpoint.
+        Otherwise raise an exception chosen by the call's status code and error text.
+        """
         side = self._side
         line = f"the {side.name} rejected a request: {text}"
         if any(phrase in text for phrase in LOGIN_PHRASES):

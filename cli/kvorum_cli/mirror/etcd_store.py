@@ -26,7 +26,11 @@ PAGE_BYTES = 4 << 20
 
 
 class EtcdStore:
-    """Implements `Store`. `probe_key` is any key that the user is allowed to read."""
+    """A mirror's connection to a cluster through etcd's gRPC API.
+
+    `probe_key` is read when connecting, to learn the cluster ID. It can be any key that the user is
+    allowed to read.
+    """
 
     def __init__(self, side: Side, probe_key: bytes) -> None:
         self._name = side.name
@@ -82,7 +86,9 @@ class EtcdStore:
             request.key = page.kvs[-1].key + b"\x00"
 
     async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Yield the changes to keys with `prefix` that are newer than the revision `after`."""
+        """Watch the keys with `prefix`, and yield their changes in batches. Changes up to and
+        including the revision in `after` are skipped.
+        """
         (key, end), last_event = range_of(prefix), after[1]
         while True:
             # etcd before 3.4.25 may report progress ahead of events, so never resume from there.
@@ -108,8 +114,8 @@ class EtcdStore:
         return int(response.header.revision)
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically if the key of `expected` still has that value.
-        Return the revision of the write, or 0 if the value differs.
+        """Put or delete `entries` atomically if the key ``expected.key`` has the value
+        ``expected.value``. Return the revision of the write, or 0 if the comparison fails.
         """
         compare = etcd.Compare(key=expected.key, target=etcd.Compare.VALUE, value=expected.value)
         request = etcd.TxnRequest(compare=[compare], success=map(_operation_of, entries))

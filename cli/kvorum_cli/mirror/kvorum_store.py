@@ -24,7 +24,9 @@ BATCH_EVENTS_MAX = 1000
 
 
 class KvorumStore:
-    """Implements `Store`. The client library handles failover, retries and login."""
+    """A mirror's connection to a kvorum cluster. It uses the kvorum SDK, which handles failover,
+    retries and login.
+    """
 
     def __init__(self, side: Side) -> None:
         self._side = side
@@ -83,7 +85,9 @@ class KvorumStore:
                     yield _entry_of(event)
 
     async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Yield the changes to keys with `prefix` that are newer than the revisions `after`."""
+        """Watch the keys with `prefix`, and yield their changes in batches. `after` maps each
+        partition to a revision; only newer changes are yielded.
+        """
         with self._translating_errors():
             async with self._watch(prefix, after) as watch:
                 progress_at = time.monotonic()
@@ -107,8 +111,8 @@ class KvorumStore:
         return put.revision
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically if the key of `expected` still has that value.
-        Return the revision of the write, or 0 if the value differs.
+        """Put or delete `entries` atomically if the key ``expected.key`` has the value
+        ``expected.value``. Return the revision of the write, or 0 if the comparison fails.
         """
         with self._translating_errors():
             condition = self._client.value(expected.key) == expected.value

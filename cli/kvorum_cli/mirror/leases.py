@@ -49,8 +49,9 @@ class Leases:
                 group.create_task(self._renew(lease))
 
     async def restore(self, copy: int) -> bool:
-        """Grant the expired lease with the id `copy` again in the destination cluster. Return False
-        if the source lease from which it was copied has ended too.
+        """Recreate a copied lease that has expired in the destination cluster. `copy` is the
+        lease's ID in that cluster. Return False if the original lease in the source cluster has
+        ended too.
         """
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
@@ -71,7 +72,10 @@ class Leases:
         self._tasks.create_task(self._keep(lease, state.ttl))
 
     async def _check_existing(self, lease: int) -> None:
-        """Raise Stop if the destination uses the id of `lease` for an unrelated lease."""
+        """Raise Stop if copying a source lease would collide with a destination lease of the same
+        ID. The leases collide if the destination lease has a key that is neither mirrored nor
+        attached to the source lease.
+        """
         existing = await self._destination.lease(copied_lease(lease), with_keys=True)
         outside = {key for key in existing.keys if key not in self._scope} if existing else set()
         if outside and (original := await self._source.lease(lease, with_keys=True)):

@@ -27,8 +27,9 @@ OWN_REVISIONS_MAX = 100
 
 
 class Marker(NamedTuple):
-    """The value of a marker key, in which a mirror records its last write to the destination. An
-    instance with default fields means that the key is absent or unreadable.
+    """A mirror's record of its last write to one partition of the destination cluster. The record
+    is stored in a key of that partition. Default field values mean that the key is absent or
+    unreadable.
     """
 
     origin: str = ""
@@ -66,7 +67,9 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether `entry` has already been checked, or was written by the mirror."""
+        """Return whether a change in the destination cluster is exempt from the check for writes by
+        other clients. It is exempt if the mirror made it or has already checked its revision.
+        """
         return (
             entry.revision <= self.checked
             or entry.revision in (self.revision, *self.own_revisions)
@@ -74,7 +77,10 @@ class Marker(NamedTuple):
         )
 
     def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
-        """Return a copy that also covers all revisions up to `checked`, and those in `written`."""
+        """Return a copy of this record that exempts more revisions from the check for writes by
+        other clients. `checked` is the highest revision checked so far. `written` lists revisions
+        that the mirror wrote itself.
+        """
         checked = max(checked, self.checked)
         own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
         while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
@@ -88,8 +94,10 @@ def digest(data: bytes) -> str:
 
 
 class Markers:
-    """Reads and writes the marker keys, which record in the destination which mirror process wrote
-    last. This process copies the keys in `scope` from the cluster `source_id`.
+    """Reads and writes a mirror's bookkeeping keys, one per partition of the destination cluster.
+    Each key records which mirror process wrote to its partition last.
+
+    This process copies the keys in `scope` from the cluster with the ID `source_id`.
     """
 
     def __init__(self, destination: Store, scope: Scope, source_id: int) -> None:
@@ -111,8 +119,9 @@ class Markers:
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
-        """Raise Stop unless the destination, as of `revisions`, holds only keys that this or an
-        earlier process of the same mirror has written.
+        """Raise Stop if another client has written any of the mirrored keys in the destination
+        cluster. The keys are read as of `revisions`. Writes by earlier runs of this mirror are
+        allowed.
         """
         markers = {}
         for partition, revision in revisions.items():
@@ -135,8 +144,8 @@ class Markers:
                 )
 
     async def claim(self, revisions: Revisions) -> None:
-        """Replace the markers of the partitions in `revisions`, which stops any other mirror.
-        The destination counts as checked up to `revisions`.
+        """Register this process as the only mirror that writes to the destination cluster. This
+        overwrites the bookkeeping key of each partition in `revisions`, so any other mirror stops.
         """
         for partition, checked in revisions.items():
             self._current[partition] = self._own.advanced(checked)
@@ -150,12 +159,16 @@ class Markers:
         self.is_claimed = True
 
     def record_checked(self, revisions: Revisions) -> None:
-        """Record that no write of another client up to `revisions` remains to be reported."""
+        """Record that the destination cluster has been checked for writes by other clients, up to
+        `revisions`.
+        """
         for partition, revision in revisions.items():
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether the destination's `entry` has been checked, or was written by a mirror."""
+        """Return whether a change in the destination cluster is exempt from the check for writes by
+        other clients. It is exempt if a mirror made it or has already checked its revision.
+        """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
     async def check_claim(self) -> None:
@@ -164,9 +177,10 @@ class Markers:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write `entries` to `partition` in one txn that also updates the key that records the
-        mirror's last write. Raise Stop if another mirror has taken over. `large_key` is a key that
-        the caller will write next, outside a txn.
+        """Write `entries` to one partition of the destination cluster. The same txn updates the
+        mirror's bookkeeping key. Raise Stop if another mirror has taken over.
+
+        `large_key` is a key that the caller will write next, outside a txn.
         """
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])
@@ -179,14 +193,16 @@ class Markers:
         self._advance(partition, written=[revision])
 
     async def put(self, partition: int, entry: Entry) -> int:
-        """Write `entry` outside a txn. Record the revision as the mirror's own, and return it."""
+        """Write `entry` to the destination cluster outside a txn, and return the revision. Remember
+        that revision, so that the write is not mistaken for another client's.
+        """
         revision = await self._destination.put(entry)
         self._advance(partition, written=[revision])
         return revision
 
     async def release(self) -> None:
-        """Delete this mirror's bookkeeping keys from the destination. A later mirror then treats
-        the copied keys as written by other clients.
+        """Delete this mirror's bookkeeping keys from the destination cluster. Without them, a
+        future run cannot distinguish the copied keys from keys that other clients wrote.
         """
         for entry in self._written.values():
             found = await self._destination.get(entry.key)

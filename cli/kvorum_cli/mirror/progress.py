@@ -50,9 +50,11 @@ class Lag:
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
-        """Return how far the mirror is behind the source, in revisions and in seconds. `position`
-        holds the source revisions that have been copied. The seconds are the age of the oldest
-        sample of the source's revisions that is ahead of `position`.
+        """Return how far the mirror is behind the source cluster, as `(revisions, seconds)`.
+        `position` holds the source revisions that have been copied.
+
+        The seconds are the age of the oldest sample of the source's revisions that is ahead of
+        `position`.
         """
         while self._pending and not _distance(position, self._pending[0][1]):
             self._pending.popleft()

@@ -56,8 +56,9 @@ def _store_of(side: Side, scope: Scope) -> Store:
 async def compare(
     source: Store, destination: Store, scope: Scope
 ) -> tuple[Counter[str], list[Pair]]:
-    """Compare snapshots of both clusters. Return the number of keys for each kind of difference,
-    such as "missing" or "extra", and the first keys that differ.
+    """Compare snapshots of a mirror's source and destination clusters. Return the number of keys
+    for each kind of difference, such as "missing" or "extra". Also return a few differing keys as
+    examples.
     """
     stores = source, destination
     scans = [scope.scan(store, await store.revisions(scope.prefix)) for store in stores]

@@ -23,7 +23,9 @@ class Scope:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
     async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the selected keys of `store` as of `revisions`, in key order."""
+        """Yield the keys that match this scope's prefix and none of its excluded prefixes, in key
+        order. Read them from the cluster `store` as of `revisions`.
+        """
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:
                 if entry.key in self:
@@ -31,14 +33,18 @@ class Scope:
 
 
 class Pair(NamedTuple):
-    """One key in both clusters. Where the key does not exist, the entry's value is None."""
+    """The state of one key in a mirror's source cluster and in its destination cluster. If a
+    cluster lacks the key, that cluster's entry has the value None.
+    """
 
     source: Entry
     destination: Entry
 
     @property
     def difference(self) -> str:
-        """How the destination differs: "missing", "extra", "value", "lease", or "" if equal."""
+        """How the key in the destination cluster differs from the source: "missing", "extra",
+        "value", "lease", or "" if both are equal.
+        """
         source, destination = self
         if source.value != destination.value:
             if destination.value is None:
@@ -50,7 +56,9 @@ class Pair(NamedTuple):
 async def pairs(
     source: AsyncGenerator[Entry, None], destination: AsyncGenerator[Entry, None]
 ) -> AsyncIterator[Pair]:
-    """Merge two scans that are in key order, and yield one pair for each key in either."""
+    """Merge the scans of a mirror's source and destination clusters, which must be in key order.
+    For each key in either scan, yield its state in both clusters.
+    """
     async with aclosing(source), aclosing(destination):
         left, right = await anext(source, None), await anext(destination, None)
         while left or right:
@@ -68,7 +76,7 @@ async def pairs(
 
 
 def copied_lease(lease: int) -> int:
-    """Return the id that a lease gets in the destination.
+    """Return the ID under which a mirror stores a source lease in the destination cluster.
 
     The id is unchanged unless it is negative, which etcd allows and kvorum does not.
 

@@ -48,8 +48,10 @@ class ForeignWrite(Stop):
 
 
 class Session:
-    """Copies the source cluster to the destination and then applies its changes, until a cluster
-    fails. Background tasks run in the task group `tasks`.
+    """One attempt at mirroring: copies a snapshot of the source cluster to the destination, then
+    applies later changes. A failure of either cluster ends the attempt.
+
+    Background tasks run in the task group `tasks`.
     """
 
     def __init__(self, mirror: Mirror, tasks: asyncio.TaskGroup) -> None:
@@ -112,7 +114,9 @@ class Session:
         self._progress.leases = len(self.leases.held)
 
     async def follow(self) -> None:
-        """Apply the source's changes after the snapshot, until cancelled."""
+        """Continuously copy the source cluster's changes to the destination, starting after the
+        initial snapshot. Run until cancelled.
+        """
         self._progress.state = "following"
         self._tasks.create_task(self._watch_source())
         while True:
@@ -136,7 +140,9 @@ class Session:
                     await self._buffer.join()
 
     async def _watch_destination(self, after: Revisions) -> None:
-        """Handle every change in the destination that no mirror has made."""
+        """Watch the destination cluster for changes to mirrored keys that no mirror has made. Copy
+        a key again if a lease expiry deleted it; raise Stop for any other such change.
+        """
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
             async for changes in watch:
@@ -166,7 +172,9 @@ class Session:
                 await self._writer.write(await self.leases.prepare([current]))
 
     async def _report(self) -> None:
-        """Print the progress periodically, and check that both clusters are still usable."""
+        """Print the mirror's progress periodically. Also check that the source cluster's revision
+        has not decreased, and that no other mirror has taken over the destination.
+        """
         progress, lag = self._progress, Lag()
         while True:
             progress.leases = len(self.leases.held)

@@ -29,7 +29,9 @@ class Entry(NamedTuple):
 
 
 class Changes(NamedTuple):
-    """Consecutive watch events, and the revisions that the watch has reached with them."""
+    """A batch of consecutive watch events. ``position`` maps each partition to the revision that
+    the watch has reached after this batch.
+    """
 
     entries: list[Entry]
     position: Revisions
@@ -95,7 +97,9 @@ class Store(Protocol):
         ...
 
     def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Yield the changes to keys with `prefix` that are newer than the revisions `after`."""
+        """Watch the keys with `prefix`, and yield their changes in batches. `after` maps each
+        partition to a revision; only newer changes are yielded.
+        """
         ...
 
     async def put(self, entry: Entry) -> int:
@@ -103,8 +107,8 @@ class Store(Protocol):
         ...
 
     async def write_if(self, expected: Entry, entries: Sequence[Entry]) -> int:
-        """Put or delete `entries` atomically, but only if the key ``expected.key`` still has the
-        value ``expected.value``.
+        """Put or delete `entries` atomically if the key ``expected.key`` has the value
+        ``expected.value``. This is a compare-and-swap.
 
         Return the revision of the write, or 0 if the value differs. A retry of a write that was
         applied may return 0.
@@ -130,7 +134,9 @@ def partition_in(store: Store, key: bytes) -> int:
 
 
 def key_in_each_partition(store: Store, start: bytes = b"", end: bytes = b"") -> dict[int, bytes]:
-    """Return a key of the form ``START{NUMBER}END`` for each partition number of `store`."""
+    """Return a map from each partition number of a cluster to a key that hashes to that partition.
+    Each key consists of `start`, an integer in braces, and `end`.
+    """
     keys: dict[int, bytes] = {}
     tags = itertools.count()
     while len(keys) < store.partitions:

@@ -18,7 +18,8 @@ TXN_BYTES_MAX = 1 << 20
 
 
 def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Group `entries` into txns. Split a revision only if it does not fit into one txn.
+    """Split `entries` into batches that each fit into one txn. Entries with the same revision stay
+    in one batch, unless they exceed a txn's limits.
 
     A txn cannot write a key twice, so it keeps only the last change of each key.
     """
@@ -43,7 +44,9 @@ def _fits(keys: int, size: int) -> bool:
 
 
 class Writer:
-    """Writes to each partition in order, and to different partitions concurrently."""
+    """Writes mirrored changes to the destination cluster. Changes within a partition are written in
+    order; different partitions are written concurrently.
+    """
 
     def __init__(
         self, destination: Store, markers: Markers, leases: Leases, progress: Progress
@@ -54,8 +57,10 @@ class Writer:
         self._progress = progress
 
     async def write(self, entries: Iterable[Entry]) -> None:
-        """Put or delete `entries` in the destination cluster. Their leases must already have been
-        copied with `Leases.prepare`. Do not call this method concurrently.
+        """Put or delete `entries` in the destination cluster. Their leases must already exist
+        there. Do not call this method concurrently.
+
+        `Leases.prepare` copies the leases.
         """
         by_partition = defaultdict(list)
         for entry in entries:

@@ -81,7 +81,8 @@ def _escape_character(character: str) -> str:
 
 
 def json_field(name: str, value: bytes) -> dict[str, str]:
-    r"""Return a JSON field, base64-encoded and marked as such if `value` is not UTF-8.
+    r"""Return `{name: value}` for JSON output. If `value` is not UTF-8, encode it as base64 and add
+    a second field that names the encoding.
 
     >>> json_field("value", b"hello"), json_field("value", b"\xff")
     ({'value': 'hello'}, {'value': '/w==', 'value_encoding': 'base64'})

@@ -56,7 +56,9 @@ def draw(view: RingView) -> str:
 
 
 def _style(nodes: int, paper: int) -> str:
-    """Return the CSS for the light (0) or dark (1) colour scheme."""
+    """Return the CSS for the SVG picture of the partitions. `paper` selects the colour scheme: 0
+    for light, 1 for dark.
+    """
     rules = [
         f".paper{{fill:{PAPER[paper]}}}.none{{fill:{RULE[paper]}}}",
         f"text{{fill:{INK[paper]}}}.pale{{fill:{PALE[paper]}}}.on{{fill:{PAPER[paper]}}}",
@@ -102,7 +104,9 @@ def _in_words(part: PartitionView) -> str:
 
 
 def _point(angle: float, radius: float) -> tuple[float, float]:
-    """Return the point at `angle`, measured clockwise from the top."""
+    """Return the SVG coordinates of a point on a circle around the ring's centre. `angle` is in
+    radians, clockwise from the top.
+    """
     return CENTRE + radius * math.sin(angle), CENTRE - radius * math.cos(angle)
 
 

@@ -74,7 +74,9 @@ class _Opened:
 
 
 async def all_of(parts: Iterable[Coroutine[None, None, T]]) -> list[T]:
-    """Run `parts` concurrently and return their results; if one raises, cancel the others."""
+    """Run coroutines concurrently, and return their results in order. If one raises an exception,
+    cancel the others.
+    """
     tasks = [asyncio.ensure_future(part) for part in parts]
     try:
         return await asyncio.gather(*tasks)
@@ -238,7 +240,8 @@ class _Backup:
     async def _open_together(
         self, groups: Sequence[int], stack: contextlib.AsyncExitStack
     ) -> list[_Opened]:
-        """Open a snapshot of each of the Raft `groups`, all taken at the same moment.
+        """Open one snapshot per Raft group for a backup. All the snapshots show the same point in
+        time.
 
         The snapshots are closed when the exit stack `stack` closes.
 
@@ -360,8 +363,8 @@ class _Backup:
 
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
-    """Return a backup record that describes `group` as empty. It replaces a partition whose data is
-    lost. `others` are the records of the partitions that were saved.
+    """Return a backup record for an empty partition, to replace a partition whose data is lost.
+    `group` is the lost partition's number. `others` are the records of the saved partitions.
 
     Its last position is unknown, so it continues from the highest position of the other groups.
 
