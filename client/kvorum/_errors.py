@@ -51,7 +51,9 @@ class Unauthenticated(KvorumError):
 
 
 class PermissionDenied(KvorumError):
-    """The user lacks the permission named in the message. The request was not applied."""
+    """The user lacks a permission that the request requires; the error message names it. The
+    request was not applied.
+    """
 
 
 class DeadlineExceeded(KvorumError, TimeoutError):

@@ -113,7 +113,7 @@ def as_whole(value: int, name: str, most: int = INT64_MAX) -> int:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """Return the first key after all keys that start with `prefix`.
+    """Return the exclusive upper bound of the range of keys that start with `prefix`.
 
     >>> prefix_end(b"user/"), prefix_end(b"a\\xff"), prefix_end(b"\\xff")
     (b'user0', b'b', b'\\x00')
@@ -146,8 +146,11 @@ def range_of(start: Bytes | None, end: Bytes | None, prefix: Bytes | None) -> tu
 
 
 def check_everything(key: bytes, range_end: bytes, everything: bool) -> str | None:
-    """Check the range of a delete against its argument `everything`. Return a warning if the range
-    covers all keys without that argument, because an unset variable can cause this by accident.
+    """Return a warning if a range delete covers all keys but the caller did not pass
+    `everything=True`. Otherwise return None.
+
+    An unset variable can produce such a range by accident. Raise `InvalidRequest` if
+    `everything=True` is combined with a narrower range.
     """
     covers_all = (key, range_end) == (FIRST_KEY, TO_THE_END)
     if everything and not covers_all:
@@ -266,7 +269,8 @@ class Scan:
 
 @dataclass(frozen=True, slots=True)
 class Increment:
-    """A txn operation that adds to a decimal integer. Its result is the sum.
+    """A txn operation that adds to the decimal integer stored under a key. Its result is the new
+    value.
 
     Construct it and pass it to `AsyncClient.txn`.
 
@@ -423,7 +427,8 @@ def as_ttl_ms(ttl: Duration) -> int:
 
 
 def as_timeout(timeout: Duration) -> float:
-    """Validate a timeout. A negative value, as left by an expired deadline, becomes 0.
+    """Validate a timeout and return it in seconds. A negative timeout becomes 0, because it usually
+    comes from a deadline that has already passed.
 
     >>> as_timeout(1.5), as_timeout(-0.001)
     (1.5, 0)

@@ -22,7 +22,9 @@ SEVERITIES = ("critical", "warning", "note")
 
 @dataclass(frozen=True, slots=True)
 class Voters:
-    """The names of a group's voters, those that respond, and the quorum size."""
+    """The voting members of one Raft group. `names` lists all of them, and `alive` lists those that
+    respond. `needed` is the quorum size.
+    """
 
     names: tuple[str, ...]
     alive: tuple[str, ...]
@@ -263,7 +265,8 @@ def _replicas(nodes: Iterable[NodeStatus]) -> dict[int, list[GroupStatus]]:
 
 
 def _partitions(groups: Sequence[int]) -> str:
-    """Return a phrase for a message that names `groups`, shortened if there are many.
+    """Format the Raft group numbers in `groups` for a message, such as "partitions 1 and 2". A long
+    list is shortened.
 
     >>> _partitions([0]), _partitions([0, 1]), _partitions([1, 2, 3, 4, 5])
     ('the catalog', 'the catalog and partition 1', 'partitions 1, 2, 3 and 2 more')
@@ -277,7 +280,7 @@ def _partitions(groups: Sequence[int]) -> str:
 
 
 def _listed(words: Sequence[str], last: str = "and") -> str:
-    """Join `words` with commas, and with the conjunction `last` before the final word.
+    """Join `words` into a phrase such as "a, b and c". The argument `last` is the conjunction.
 
     >>> _listed([]), _listed(["a"]), _listed(["a", "b", "c"], "or")
     ('nobody', 'a', 'a, b or c')

@@ -266,10 +266,9 @@ async def compare_states(
 
 
 async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None:
-    """Request that the leader at `endpoint` check whether its replicas store identical data. An
-    unreachable leader is ignored.
+    """Request that the leader at `endpoint` check whether its replicas store identical data.
 
-    The caller then tries its successor.
+    Do nothing if the leader is unreachable. The caller then tries the next leader.
     """
     question = wire.CompareRequest().SerializeToString()
     try:
@@ -281,8 +280,8 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
 
 
 def _finding_index(replica: GroupStatus) -> int:
-    """Return the Raft log index of the latest check that a group's replicas store identical data,
-    or 0 if there was no check. `replica` is the status report of one of those replicas.
+    """Return the Raft log index at which a group's replicas were last checked for identical data,
+    or 0 if they never were. `replica` is the status report of one replica in the group.
     """
     place = replica.comparison.partition(":")[0]
     return int(place.removeprefix("entry ")) if place else 0
@@ -296,7 +295,9 @@ def _comparison(leader: str, replica: GroupStatus) -> StateComparison:
 
 
 def _leaders(status: ClusterStatus) -> dict[int, tuple[str, str, GroupStatus]]:
-    """Return the leader's endpoint, name and group status for each group."""
+    """Return a dict that maps each Raft group to its leader's endpoint, node name and replica
+    status.
+    """
     leaders = [
         (replica, node)
         for node in status.nodes

@@ -378,7 +378,8 @@ def _grants(
     read: bool,
     write: bool,
 ) -> list[Grant]:
-    """Build the `Grant` that allows reading or writing a key, a prefix or a key range.
+    """Build a `Grant`, which is a role's permission to read or write keys. The arguments select one
+    key, a prefix or a key range.
 
     Return it in a one-element list, or return an empty list if none of the arguments is set.
     """
@@ -398,10 +399,11 @@ def _grants(
 
 
 def _check_granted(change: ChangeRole, known: Accounts) -> None:
-    """Raise `InvalidRequest` if `change` removes a permission or a user that its role does not
-    have. `known` holds the cluster's current users and roles.
+    """Raise `InvalidRequest` if a request to change a role would remove a permission or a user that
+    the role does not have.
 
-    Otherwise a typo would look like a successful revocation.
+    `change` is the request. `known` holds the cluster's current users and roles. Without this
+    check, a typo would look like a successful revocation.
     """
     roles = {role.name: role for role in known.roles}
     _check_known("role", change.name, list(roles))

@@ -81,8 +81,8 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Spread queued reads over the connections `targets` so that their loads become even. Yield
-        each connection, least loaded first.
+        """Spread queued reads over the connections in `targets`, so that each has about the same
+        number of requests in flight. Yield each connection, least loaded first.
 
         `route` is the queue. Before each yield, `route.share` is set to the number of reads to send
         on that connection.
@@ -102,7 +102,8 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Queue overdue `calls` for resending if the nodes that received them are unresponsive.
+        """Queue requests for resending if the nodes that received them have stopped responding.
+        `calls` are requests that have already waited too long for a response.
 
         Each such node is marked as possibly failed. A call is queued only if all nodes that
         received it are marked.

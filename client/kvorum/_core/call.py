@@ -34,7 +34,8 @@ SESSION_WINDOW_MAX = 4096
 
 
 class Promise(Protocol):
-    """The part of the `asyncio.Future` interface through which a call delivers its result.
+    """The subset of the `asyncio.Future` interface that the client uses to deliver the result or
+    the error of a request.
 
     `done` returns True once the caller no longer waits for the result.
     """
@@ -112,14 +113,14 @@ class Call:
         self.rejection: wire.Error | None = None
 
     def drop_carrier(self, link: Link) -> None:
-        """Record that this call no longer awaits a response on the connection `link`, because the
-        response arrived or the connection broke.
+        """Record that this request no longer awaits a response on the connection `link`. Either the
+        response has arrived or the connection has broken.
         """
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this request whose future is already done. A connection tracks the copy
-        in place of the original, so that a late response is discarded.
+        """Return a placeholder for this request: a copy whose future is already done. If a
+        connection tracks the placeholder instead of the request, a late response is discarded.
         """
         settled = copy(self)
         settled.promise = Outcome()
@@ -151,8 +152,8 @@ class QueryCall(Call):
         return self.query.ByteSize()
 
     def start_over(self, error: wire.Error) -> None:
-        """Prepare this read for a retry after a node rejected it because a transaction had locked
-        its keys. `error` is the rejection.
+        """Prepare to retry this read, which a node rejected because a transaction had locked the
+        keys. `error` is the node's error response.
 
         The retry carries the time at which the first attempt arrived, so that it does not wait for
         locks that were acquired later.
@@ -223,8 +224,8 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Serialize this write without a client session, so the cluster cannot detect duplicates of
-        it. `repeatable` is whether it is safe to resend anyway.
+        """Serialize this write without a session id, which means that the cluster cannot detect
+        duplicates. Pass `repeatable=True` if the write is safe to resend anyway.
         """
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()
@@ -243,8 +244,8 @@ class CommandCall(Call):
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """Prepare to retry a rejected write under a new sequence number. The cluster uses that
-        number to detect duplicates.
+        """Discard the sequence number of this rejected write, so that the retry gets a new number.
+        The cluster treats writes with the same sequence number as duplicates.
 
         With the old number, the cluster would return the stored rejection again. Copies that are
         still in flight can only get the same rejection, and are ignored.
@@ -263,9 +264,9 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Return a request that opens a client session, which lets the cluster detect retried writes.
-    `waiting` is the write that needs the session. The new request has the same Raft group and
-    deadline.
+    """Return a request to open a client session, which lets the cluster detect retried writes. The
+    request copies its Raft group and deadline from the write that needs the session (the argument
+    `waiting`).
     """
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
@@ -276,9 +277,8 @@ def session_opening(waiting: CommandCall) -> CommandCall:
 
 
 def opened_session(opening: CommandCall, principal: int) -> ClientSession:
-    """Return the `ClientSession` that the cluster has just opened to detect retried writes.
-    `opening` is the completed request that asked for it. `principal` identifies the authenticated
-    user.
+    """Build a `ClientSession` from the cluster's response to an "open session" request. The
+    argument `opening` is that completed request. `principal` identifies the authenticated user.
     """
     assert isinstance(opening.promise, Outcome), "a session is opened by the dispatcher itself"
     answer = opening.promise.result
@@ -293,7 +293,9 @@ def opened_session(opening: CommandCall, principal: int) -> ClientSession:
 
 
 def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> KvorumError:
-    """Return the error for a call that reached its deadline.
+    """Return the exception for a request that has timed out. A write that may have been applied
+    gets `UnknownOutcome`. A request that a node has rejected gets that node's error. Other requests
+    get `DeadlineExceeded` or `Unavailable`.
 
     `circumstances` describes the endpoints. `reachable` is whether one of them is known to serve
     the group.

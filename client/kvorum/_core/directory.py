@@ -95,8 +95,8 @@ class Directory:
         self._may_forget = True
 
     def reset(self) -> None:
-        """Replace every connection with a new, closed one, and restart the DNS lookups. This is
-        called when the connections were lost without notification.
+        """Replace every connection with a new, closed one, and restart the DNS lookups. The client
+        calls this after its event loop was closed, because the old connections are then unusable.
         """
         for link in self._links.values():
             link.state, link.in_flight = LinkState.IDLE, {}
@@ -128,9 +128,9 @@ class Directory:
 
     @staticmethod
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
-        """Detect that the connection `link` has reached a different cluster member than the one
-        that is registered at its address. If so, return an error message; otherwise return None.
-        `hello` is the handshake message in which the node identifies itself.
+        """Return an error message if the connection `link` reached a node that is not the member
+        registered at the dialed address. Otherwise return None. `hello` is the handshake message in
+        which the node identifies itself.
 
         This happens with outdated DNS records or after a member has moved. Keeping the stream would
         hide the member that the address belongs to.
@@ -189,7 +189,9 @@ class Directory:
         return any(link.state is LinkState.READY for link in self._links.values())
 
     def all_foreign(self) -> bool:
-        """Return whether every endpoint belongs to another cluster."""
+        """Return whether every known endpoint belongs to a cluster other than the one that this
+        client expects.
+        """
         return all(link.state is LinkState.FOREIGN for link in self._links.values())
 
     def describe(self) -> str:
@@ -217,9 +219,9 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Return a sort key that ranks a node as the destination for a Raft group's requests;
-            the lowest key is tried first. `position` is the node's index in the list of
-            connections.
+            """Return a sort key for choosing the node to send a Raft group's requests to. The node
+            with the lowest key is tried first. `position` is the node's index in `links`, the list
+            of candidate connections.
 
             Recently unresponsive nodes sort last, because trying one may cost a timeout. Ties are
             broken in favor of nodes that have a replica of the Raft group.
@@ -242,10 +244,11 @@ class Directory:
         return None
 
     def redirect(self, route: Route, link: Link, error: Error, now: float) -> None:
-        """Choose another node for the request queue `route`, after a node rejected a request.
+        """Choose where to send a Raft group's requests after the current node has rejected one of
+        them. `route` is the group's request queue.
 
-        `link` is the connection to that node, and `error` is its response. Prefer the leader named
-        in `error`; otherwise try other nodes.
+        `link` is the connection to the rejecting node, and `error` is its response. Prefer the
+        leader named in `error`; otherwise try other nodes.
         """
         link.reason = error.message or "does not lead the group"
         if error.code == WRONG_GROUP:
@@ -285,7 +288,8 @@ class Directory:
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
         """Choose the next usable replica, in round-robin order, for reads that accept stale data.
-        `route` is the queue of those reads. `link` is the connection that they used last.
+        `route` is the queue of those reads. `link` is the connection to the previously chosen
+        replica.
         """
         links = list(self._links.values())
         after = links.index(link) + 1

@@ -116,8 +116,8 @@ class Dispatcher:
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """Return a `(route, session)` pair for each open client session, so that the client can
-        close it. `route` is the request queue of the session's Raft group.
+        """Return a `(route, session)` pair for each session that this client has open in a Raft
+        group. `route` is the group's request queue, through which the session can be closed.
         """
         return [(route, route.session) for route in self._routes.values() if route.session]
 
@@ -142,7 +142,9 @@ class Dispatcher:
         return wake
 
     def describe(self) -> str:
-        """Describe all endpoints in one line."""
+        """Return one line that lists each node's address and connection state, for error
+        messages.
+        """
         return self.directory.describe()
 
     # --- Calls ---
@@ -176,8 +178,8 @@ class Dispatcher:
         self.pending.fail_all(error)
 
     def reset(self) -> None:
-        """Drop all connections and requests of a closed event loop. Keep the client sessions, which
-        deduplicate retries, and the known nodes and leaders.
+        """Drop all connections and pending requests after the client's event loop was closed. Keep
+        the known nodes and leaders, and the client sessions that deduplicate retries.
         """
         for call in list(self.pending.calls):
             self.give_up(call)
@@ -228,7 +230,9 @@ class Dispatcher:
         return None
 
     def broken(self, link: Link, reason: str, now: float) -> None:
-        """Handle a connection to a node that ended or failed to open."""
+        """Handle the failure or end of the connection `link`. Queue its unanswered requests for
+        resending, and fail the writes that are not safe to resend.
+        """
         if not link.unwanted:
             self.directory.names.refresh_soon(now)
         self._log_broken(link, reason)
@@ -440,9 +444,9 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue a request to open a client session, which lets the cluster detect retried writes.
-        It goes ahead of the other writes in the queue `route`. Do nothing if such a request is
-        already pending.
+        """Queue a request to open a client session, unless one is already pending. A session lets
+        the cluster detect retried writes. The request is put at the front of the write queue in
+        `route`.
         """
         if route.opening is not None:
             return
@@ -514,8 +518,9 @@ class Dispatcher:
         return False
 
     def _retry_without_session(self, call: CommandCall) -> bool:
-        """Handle a write whose client session, which deduplicates retries, has expired. Return
-        whether it is safe to resend the write; it is not if it may have been applied.
+        """Return whether the write `call` can be resent after its client session has expired.
+        Without that session, the cluster cannot detect a duplicate. A write that may already have
+        been applied therefore fails with `UnknownOutcome`.
         """
         if call.promise.done():
             return False
@@ -579,7 +584,9 @@ class Dispatcher:
 
 
 def _is_session_full(call: Request, error: wire.Error) -> bool:
-    """Return whether `call` was rejected because concurrent writes had large results."""
+    """Return whether a node rejected the pending write `call` because the client's session is full.
+    A session stores the results of recent writes for retries, up to `session_bytes_max` bytes.
+    """
     phrases = ("session_bytes_max", "stores too many bytes")  # the second is from release 0.2.0
     return any(phrase in error.message for phrase in phrases) and not call.promise.done()
 

@@ -18,8 +18,10 @@ ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 def endpoints_of(
     given: str | Sequence[str] | None, variables: Mapping[str, str]
 ) -> tuple[Endpoint, ...]:
-    """Parse the endpoints `given`. If `given` is None, parse `KVORUM_ENDPOINTS` from the
-    environment `variables`, or `DEFAULT_ENDPOINTS` if that variable is unset or empty.
+    """Parse the endpoints that the application passed. If it passed None, use the environment
+    variable `KVORUM_ENDPOINTS`. If that is unset or empty, use `DEFAULT_ENDPOINTS`.
+
+    `given` is the application's argument, and `variables` is the environment.
     """
     if given is not None:
         return parse_endpoints(given)

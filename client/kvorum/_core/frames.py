@@ -84,9 +84,7 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return the buffered messages that have not been sent yet, as `(connection, bytes)`
-        pairs.
-        """
+        """Return the contents of each connection's send buffer, as `(connection, bytes)` pairs."""
         return self._frames.items()
 
 

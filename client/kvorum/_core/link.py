@@ -26,7 +26,8 @@ AVOID_SUSPECT_SECONDS = 1.0
 
 
 def backoff(attempts: int, jitter: float) -> float:
-    """Return an exponential backoff delay with full jitter.
+    """Return the seconds to wait before a retry. The delay doubles with each attempt, up to a
+    limit, and is multiplied by `jitter`, a random number from 0 to 1.
 
     >>> backoff(1, 1.0), backoff(3, 0.5), backoff(40, 1.0)
     (0.02, 0.04, 1.0)
@@ -108,9 +109,9 @@ class Link:
         return self.suspect and now < self.avoided_until
 
     def is_dead(self, now: float) -> bool:
-        """Return whether this connection should be closed because the node has sent nothing for too
-        long. It stays open while it carries a command that cannot be resent, whose response may
-        still arrive.
+        """Return whether to close this connection because the node has sent nothing for too long.
+        Return False while a write that cannot be resent still awaits its response on this
+        connection.
         """
         return (
             self.suspect
@@ -135,7 +136,9 @@ class Link:
         self.reason = ""
 
     def become_foreign(self, reason: str) -> None:
-        """Record that the node belongs to another cluster."""
+        """Record that the node on this connection belongs to a cluster other than the one that the
+        client expects.
+        """
         assert self.state is LinkState.OPENING, "only a hello identifies the cluster"
         self.state = LinkState.FOREIGN
         self.reason = reason

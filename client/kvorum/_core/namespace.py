@@ -58,7 +58,8 @@ class Namespace:
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Add the namespace prefix to both bounds of a key range, and return the new bounds.
+        """Prepend the client's namespace (a key prefix) to both bounds of a key range, and return
+        the new bounds.
 
         A range without an upper bound ends at the end of the namespace.
         """
@@ -81,8 +82,8 @@ class Namespace:
     # --- Requests ---
 
     def command(self, batch: wire.CommandBatch) -> wire.CommandBatch:
-        """Return a copy of the commands in `batch`, with the namespace prefix added to every
-        key.
+        """Return a copy of the write request `batch`, with the client's namespace prefix added to
+        every key.
         """
         sent = wire.CommandBatch()
         sent.CopyFrom(batch)
@@ -164,8 +165,8 @@ class Namespace:
     # --- Responses ---
 
     def answer(self, result: wire.Result) -> wire.Result:
-        """Remove the namespace prefix from every key in the response `result`, in place; return
-        it.
+        """Remove the client's namespace prefix from every key in a node's response. Modify `result`
+        in place, and return it.
         """
         match result.WhichOneof("result"):
             case "put":
@@ -208,7 +209,8 @@ class Namespace:
 
 
 class NamespacedTable(RoutingTable):
-    """A partition table that accepts keys without their namespace prefix.
+    """A table that maps keys to partitions, for a client that has a namespace (a key prefix). The
+    table adds the prefix to each key before the lookup.
 
     A namespace has no braces, so it changes the partition only of keys without a `{tag}`.
     """

@@ -20,7 +20,8 @@ class PendingCalls:
         self.calls: dict[Request, None] = {}
 
     def check_capacity(self, calls: int = 1) -> None:
-        """Raise `Busy` if adding `calls` requests would exceed the limit of pending requests.
+        """Raise `Busy` if new requests would exceed the client's limit of pending requests. `calls`
+        is the number of new requests.
 
         Checking before a request is built keeps mass rejections cheap.
         """
@@ -44,16 +45,16 @@ class PendingCalls:
             call.session.finish(call.sequence)
 
     def succeed(self, call: Request, value: object) -> None:
-        """Complete a call with a result."""
+        """Stop tracking the request `call`, and set `value` as the result of its future."""
         self.give_up(call)
         if not call.promise.done():
             call.promise.set_result(value)
 
     def fail(self, call: Request, error: KvorumError) -> None:
-        """Complete a call with an error.
+        """Stop tracking the request `call`, and set `error` as the exception of its future.
 
-        If it was opening a session and the error is permanent, the commands that wait for the
-        session fail too.
+        If the request was to open a session and the error is permanent, the commands that wait for
+        the session fail too.
         """
         self.give_up(call)
         if call.promise.done():

@@ -169,11 +169,11 @@ def _membership(result: wire.Result) -> Membership:
 def _group_members(
     placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str]
 ) -> GroupMembers:
-    """Return a Raft group's intended voters and learners, and whether its current configuration
-    matches them.
+    """Return the voters and learners that the cluster has assigned to a Raft group. The result also
+    shows whether the group's current Raft configuration matches that assignment.
 
-    `placement` is the intended configuration, and `report` is the current one, if known. `names`
-    maps member IDs to node names.
+    `placement` is the assignment, and `report` is the current configuration, if known. `names` maps
+    member IDs to node names.
     """
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}

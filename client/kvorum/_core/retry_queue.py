@@ -14,7 +14,7 @@ from kvorum_proto.command_pb2 import Error
 
 
 class RetryQueue:
-    """The calls of one client that wait for a retry."""
+    """Holds the requests that nodes have rejected, until it is time to retry them."""
 
     def __init__(self, jitter: Callable[[], float]) -> None:
         self._jitter = jitter

@@ -158,8 +158,8 @@ class Route:
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Store `log_time`, the leader's clock in milliseconds, as reported on the connection
-        `link`. Ignore it unless this group's requests currently go to that connection.
+        """Store the leader's clock reading, `log_time` (in milliseconds), which arrived on the
+        connection `link`. Do nothing if this Raft group's requests now use a different connection.
         """
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now
@@ -181,8 +181,8 @@ class Route:
                 self._queue_of(call).appendleft(call)
 
     def silent(self, now: float, wait_timeout: float) -> bool:
-        """Return whether the node that receives this group's requests has not responded for
-        `wait_timeout` seconds.
+        """Return whether the node chosen for this Raft group's requests has sent no response in the
+        last `wait_timeout` seconds.
         """
         return now - max(self.targeted_at, self.responded_at) > wait_timeout
 

@@ -65,7 +65,9 @@ def has_wide_range(txn: wire.Txn) -> bool:
 
 
 class RoutingTable:
-    """An immutable partition table. Raises `InvalidRequest` if it has a gap or an overlap."""
+    """An immutable table that maps ranges of key hashes to partitions. The constructor raises
+    `InvalidRequest` if the ranges have a gap or an overlap.
+    """
 
     __slots__ = ("_firsts", "_groups", "_single")
 
@@ -106,7 +108,9 @@ class RoutingTable:
         return self._groups[self._groups.index(group)]
 
     def tokens_of(self, group: int) -> TokenRange:
-        """Return the range of key hashes that `group` owns."""
+        """Return the first and last key hash of the partition that the Raft group `group`
+        stores.
+        """
         place = self._groups.index(group)
         return TokenRange(self._firsts[place], [*self._firsts[1:], TOKENS][place] - 1)
 

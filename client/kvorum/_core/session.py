@@ -56,7 +56,7 @@ class ClientSession:
 
     @property
     def waiting(self) -> int:
-        """The number of commands that await a response."""
+        """The number of writes in this client session that still await a response."""
         return len(self._waiting)
 
     def usable(self, now: float) -> bool:

@@ -128,8 +128,8 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Hand up to `count` buffered events of a watch over to the application, which then gets
-        them from `reader.read()`. `reader` is the watch's event buffer. Return False if it was
+        """Make up to `count` buffered watch events available to the application, which gets them
+        from `reader.read()`. `reader` is the watch's event buffer. Return False if the buffer was
         empty.
         """
         if not reader.events:
@@ -326,9 +326,9 @@ class WatchRegistry:
         reader.wake()
 
     def _ended(self, stream: NodeFeeds, feed: Feed, ended: WatchEnd, now: float) -> None:
-        """Handle a node's cancellation of the watch subscription `feed`. If the error in `ended` is
-        temporary or requires a new login, subscribe again. Otherwise, end the watch with that
-        error.
+        """Handle a node's notice that it has cancelled the watch subscription `feed`. Subscribe
+        again if the reported error is temporary or requires a new login. Otherwise, end the watch
+        with that error.
         """
         if ended.error.code == wire.UNAUTHENTICATED:
             # A new stream logs in again; if that fails, `unauthenticated` ends the watches.
@@ -362,7 +362,9 @@ class WatchRegistry:
             self._waiting.get(feed.group, {}).pop(feed, None)
 
     def _move(self, stream: NodeFeeds) -> None:
-        """Queue all watch subscriptions of one node, `stream`, to be moved to other nodes."""
+        """Detach all watch subscriptions from one node, and queue them to be assigned to a node
+        again. `stream` holds that node's subscriptions.
+        """
         for feed in list(stream.feeds.values()):
             stream.release(feed)
             self._wait(feed)
@@ -415,8 +417,8 @@ class WatchRegistry:
         return min(filter(is_usable, self._streams.values()), key=cost, default=None)
 
     def _sync_endpoints(self, addresses: Sequence[str]) -> None:
-        """Update the list of nodes that can serve watches to match `addresses`. A node that is not
-        in `addresses` is removed only if its connection is closed.
+        """Update the candidate nodes for watches from `addresses`, the client's current list of
+        node addresses. A node that is no longer listed is removed once its connection is closed.
         """
         for address in addresses:
             if address not in self._streams:
@@ -438,7 +440,9 @@ def _should_avoid(link: Link, now: float) -> bool:
 
 
 def _due_at(stream: NodeFeeds) -> float:
-    """Return the time at which an idle watch connection must be tested or closed."""
+    """Return when to act on an idle watch connection. At that time, a connection without watches is
+    closed, and one with watches is sent a progress request as a liveness check.
+    """
     if not stream.feeds:
         return stream.received_at + IDLE_STREAM_SECONDS
     return max(stream.received_at, stream.probed_at) + QUIET_SECONDS

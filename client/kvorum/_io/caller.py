@@ -237,7 +237,9 @@ class Caller:
         ignore_error(future)
 
     async def finish(self, pending: Pending[T]) -> T:
-        """Wait for the result of one request. If the wait is cancelled, stop retrying it."""
+        """Wait for one request and return its result. If the waiting task is cancelled, stop
+        retrying the request.
+        """
         call, future = pending
         try:
             return await future
@@ -259,10 +261,12 @@ class Caller:
     async def finish_all(
         self, calls: Sequence[Pending[T]], *, has_written: bool = False
     ) -> list[T]:
-        """Wait for all requests in `calls` and return their results, or raise the first error.
+        """Wait for all requests in `calls`, and return their results in order. If any request
+        fails, raise an error after all have finished.
 
-        An outage is reported as UnknownOutcome if another command succeeded, or if an earlier step
-        of the same method did (`has_written`).
+        The error is the first `UnknownOutcome`, or else the first error in `calls`. An outage is
+        reported as `UnknownOutcome` if another command succeeded, or if an earlier step of the same
+        method did (`has_written`).
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -276,8 +280,8 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Send one request for each element of `subjects` by calling `start(element)`. Wait for the
-        responses, and return the results in the same order.
+        """Call `start(element)` for each element of the list `subjects`; each call sends one
+        request. Wait for the responses, and return the results in the order of the list.
 
         The requests are sent in steps of at most `STEP_CALLS_MAX`. Errors are raised as in
         `finish_all`. A failed step ends the method.
@@ -291,7 +295,10 @@ class Caller:
         return results
 
     async def back_off(self, conflicts: int, seconds_max: float) -> None:
-        """Sleep for a random time whose average doubles with each conflict."""
+        """Sleep for a random time before retrying an update that conflicted with another write. The
+        average time doubles with each conflict; `conflicts` is the number of conflicts so far.
+        Sleep at most `seconds_max` seconds.
+        """
         longest = BACK_OFF_SECONDS * 2 ** min(conflicts - 1, BACK_OFF_DOUBLINGS_MAX)
         await asyncio.sleep(min(self.environment.randomness.random() * longest, seconds_max))
 
@@ -328,7 +335,8 @@ def first_error(errors: Sequence[BaseException]) -> BaseException:
 
 def partly_applied(problem: str, error: BaseException) -> UnknownOutcome:
     """Return an `UnknownOutcome` error for a request that was split into several commands, of which
-    only some succeeded. `request` describes the request, and `error` is why the others failed.
+    only some succeeded. The message starts with the text in `problem`. `error` is why the other
+    commands failed.
     """
     return UnknownOutcome(f"{problem}; the rest failed: {error}")
 

@@ -43,8 +43,8 @@ UNAUTHENTICATED = "UNAUTHENTICATED"
 
 
 def failure_of(broken: StreamBroken, text: str) -> KvorumError:
-    """Return the SDK exception for the stream failure `broken`: `Unauthenticated` or
-    `PermissionDenied` if its gRPC status says so, otherwise `Unavailable` with the message `text`.
+    """Convert a stream failure to an SDK exception. Return `Unauthenticated` or `PermissionDenied`
+    for the gRPC status of the same name. Otherwise return `Unavailable` with the message `text`.
     """
     if broken.status == UNAUTHENTICATED:
         return Unauthenticated(str(broken))
@@ -79,8 +79,10 @@ Transport: TypeAlias = Literal["frames", "grpc"]
 
 
 class Dialled(Protocol):
-    """The interface of an open connection from the client to a node, with async methods to read and
-    write whole messages (frames). See `kvorum_proto/wire/stream.py`.
+    """The interface of an open connection from the client to a node. Its async methods read and
+    write whole messages (frames).
+
+    The wire format is described in `kvorum_proto/wire/stream.py`.
     """
 
     async def read(self) -> bytes | None:
@@ -108,8 +110,8 @@ class DirectStream(Protocol):
     is_full: bool
 
     def post(self, frame: bytes, /) -> None:
-        """Send a frame without waiting. Raise `StreamBroken` if the stream has failed or
-        is closed.
+        """Send one message (frame) to the node without waiting for backpressure. Raise
+        `StreamBroken` if the stream has failed or is closed.
         """
         ...
 
@@ -135,7 +137,9 @@ never blocks or fails; the first read or write reports connection errors.
 
 
 class Stream:
-    """A `FrameStream` with its own connection, which the first write opens."""
+    """A bidirectional message stream to one node, over a dedicated connection. The connection is
+    opened when the first message is written.
+    """
 
     __slots__ = ("_address", "_dial", "_method", "_stream")
 
@@ -165,8 +169,8 @@ class Stream:
 
     @property
     def connection(self) -> DirectStream | None:
-        """The underlying connection if it is a `DirectStream`, which can send without awaiting.
-        None if the transport does not support that, or if the first write has not connected yet.
+        """The underlying connection, for sending messages without `await`. None if the transport
+        does not support such sending, or if the stream is not connected yet.
         """
         stream = getattr(self._stream, "wrapped", self._stream)
         return stream if isinstance(stream, DirectStream) else None

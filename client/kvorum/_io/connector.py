@@ -49,7 +49,8 @@ Security: TypeAlias = TLS | Path | bool | None
 
 
 class Connector:
-    """Opens all streams of a client.
+    """Opens a client's connections to nodes, using the configured transport, TLS settings and
+    credentials.
 
     Call it with an address and a method such as `KV/Session`. It raises `StreamBroken`.
     """
@@ -119,8 +120,9 @@ class _OtherHost(StreamBroken):
 
 
 def tls_of(choice: Security, environment: Mapping[str, str]) -> Tls | None:
-    """Load the client's TLS settings from `choice`, the value of its `tls` argument. If that is
-    None, use the environment variables in `environment`. Return None for plaintext.
+    """Load and return the client's TLS settings, or return None for plaintext. The argument
+    `choice` is the client's `tls` option. If the option is None, read the settings from the
+    environment variables in `environment`.
 
     Raises `InvalidRequest` if a file is unusable.
     """

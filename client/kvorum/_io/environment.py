@@ -55,9 +55,9 @@ class Environment:
     def over(
         self, transport: Transport, tls: Tls | None, login: Login | None = None
     ) -> "Environment":
-        """Return a copy of this `Environment` with other connection settings. `transport` is the
-        protocol, `tls` the TLS settings (None for plaintext), and `login` the credentials (None for
-        no login).
+        """Return a copy of this `Environment` that connects to nodes with the given transport
+        protocol, TLS settings and credentials. `tls=None` means plaintext, and `login=None` means
+        no login.
         """
         if transport == "frames" and tls is None and login is None:
             return self

@@ -126,10 +126,9 @@ class Login:
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
         """Log in at the node at `address`. If the node issues a login token, store the token and
-        return None.
+        return None. Otherwise return the string to send in place of a token.
 
-        Otherwise return the value to send instead of a token: a string that only states the user
-        name (see `claim_of`), or "".
+        That string either states only the user name (see `claim_of`) or is empty.
         """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
@@ -207,8 +206,8 @@ async def _call(address: str, dial: DialPlain, method: str, request: Message, ki
 
 
 class LoggedIn:
-    """Wraps a stream that was authenticated with a login token. If the node rejects the token, the
-    wrapper calls `discard_token`, so that the next connection can log in again.
+    """Wraps a stream that was authenticated with a cached login token. If the node rejects the
+    token, the wrapper calls `discard_token`, so that the client logs in again when it reconnects.
     """
 
     def __init__(self, stream: Dialled, discard_token: Callable[[], bool]) -> None:

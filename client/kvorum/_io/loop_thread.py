@@ -128,8 +128,9 @@ class LoopCall(Generic[T]):
                 callback()
 
     def wait_to_settle(self) -> None:
-        """Block briefly to let an abandoned coroutine finish. A thread calls this after its wait
-        for that coroutine was interrupted, for example by Ctrl-C.
+        """Block briefly, so that this call's coroutine can finish in the event loop's thread. The
+        application's thread uses this after its blocking call was interrupted, for example by
+        Ctrl-C.
 
         Unlike `run_callbacks`, this discards a callback instead of running it.
         """
@@ -143,7 +144,9 @@ class LoopCall(Generic[T]):
         self._callbacks.put(callback)
 
     def answer(self) -> T:
-        """Return the result of the finished call, or raise its error."""
+        """Return the result of this call's finished coroutine, or raise its exception. Raise
+        `ClientClosed` if the coroutine was cancelled or did not finish.
+        """
         if not self.is_over or self._task is None or self._task.cancelled():
             raise ClientClosed("the client was closed during the call")
         return self._task.result()
@@ -176,8 +179,8 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Return an async wrapper for the application's `function`. The wrapper runs `function` in the
-    thread that called the blocking client, not in the event loop's thread.
+    """Wrap an application callback, `function`, in a coroutine function. When the event loop awaits
+    the wrapper, the callback runs in the application thread that called the blocking `Client`.
 
     Methods that accept a function must therefore await its result if that is awaitable.
     """
@@ -306,8 +309,8 @@ class LoopThread:
         return LoopCall(self, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
-        """Start the coroutine of `call` if necessary, and block until it finishes or the event loop
-        stops.
+        """Run a blocking client call's coroutine in this event loop, unless it has already started.
+        Block the current thread until the coroutine finishes or the loop stops.
         """
         self._check()
         self._wait(call)

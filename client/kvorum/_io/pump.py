@@ -78,7 +78,9 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def stalled(self, since: float, now: float) -> None:
-        """Handle the event loop having been blocked or overloaded from `since` to `now`."""
+        """Record that the event loop was blocked or overloaded from the time `since` until `now`.
+        An implementation can extend its deadlines by that period.
+        """
         ...
 
     def opened(self, link: Link, hello: ServerHello, now: float) -> str | None:
@@ -98,7 +100,9 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle an authentication failure: a node has rejected this client's credentials."""
+        """Handle a node's rejection of this client's credentials. If no connection to any node is
+        open, fail the pending requests or watches.
+        """
         ...
 
 
@@ -120,7 +124,10 @@ class FrameQueue:
         link.congested = False
 
     def put(self, frame: bytes) -> None:
-        """Send a frame immediately if the connection allows it, or queue it for the writer task."""
+        """Send a frame immediately if the connection can accept it without blocking and no earlier
+        frame is queued. Otherwise queue the frame for the background task that writes to the
+        stream.
+        """
         connection = self._connection
         if connection is not None and not self._frames and not connection.is_full:
             with contextlib.suppress(StreamBroken):  # the reader reports the error
@@ -195,7 +202,8 @@ class Pump(Generic[Frame]):
             self.loop.call_soon(self._flush)
 
     def give_head_start(self) -> None:
-        """Send the queued requests now instead of at the end of this event loop iteration.
+        """Send the queued requests now, without waiting for the end of this event loop iteration.
+        The nodes can then start on them while the application creates more requests.
 
         This works only once per iteration, so that the remaining calls still share large frames.
         """
@@ -219,7 +227,9 @@ class Pump(Generic[Frame]):
             self._thread = get_ident()
 
     def stop(self) -> list[asyncio.Task[None]]:
-        """Cancel all streams permanently, and return the tasks to wait for."""
+        """Cancel the tasks that read and write the streams to nodes, and open no further streams.
+        Return the cancelled tasks, so that the caller can await them.
+        """
         self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -271,8 +281,8 @@ class Pump(Generic[Frame]):
         self._flush()
 
     def _check_for_stall(self, due_at: float) -> None:
-        """Detect that the event loop was blocked, and report that to the client's protocol logic.
-        The loop counts as blocked if a callback scheduled for `due_at` runs much later.
+        """Check whether the event loop was blocked: a callback scheduled for the time `due_at` is
+        running much later. If so, report the delay, so that request deadlines can be extended.
         """
         now, since = self.loop.time(), max(due_at, self._ran_at)
         self._ran_at = now
@@ -336,7 +346,9 @@ class Pump(Generic[Frame]):
         self.flush_soon()
 
     async def _write(self, stream: FrameStream, outbox: FrameQueue) -> None:
-        """Write frames until the stream breaks. The reader reports the error."""
+        """Write the frames queued in `outbox` to `stream` until the stream breaks. Ignore that
+        failure, because the task that reads the stream reports it.
+        """
         with contextlib.suppress(StreamBroken):
             while True:
                 await stream.write(await outbox.get())

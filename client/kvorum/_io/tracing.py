@@ -32,14 +32,18 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class SpanTarget:
-    """Describes the database in all spans of one client. `name` ends each span's name."""
+    """Identifies the kvorum cluster in one client's OpenTelemetry spans. `attributes` are added to
+    each span, and `name` is appended to each span's name.
+    """
 
     name: str
     attributes: Mapping[str, str | int]
 
     @classmethod
     def of(cls, endpoints: Sequence[Endpoint], namespace_prefix: bytes) -> "SpanTarget":
-        """Return the description for a client with these `endpoints` and this key prefix."""
+        """Build the OpenTelemetry span name suffix and attributes for a client, from its endpoints
+        and its namespace prefix.
+        """
         name = ""
         attributes: dict[str, str | int] = {"db.system.name": "kvorum"}
         # Several endpoints have no common address.
@@ -58,7 +62,8 @@ class SpanTarget:
 
 
 def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
-    """Return a class decorator that records a span for each call of a public coroutine method.
+    """Return a class decorator that records an OpenTelemetry span for each call of a public
+    coroutine method.
 
     The operation name is `prefix` followed by the method name. `caller` is the attribute path from
     an instance to its `Caller`. `names` maps further methods to operation names, or to None to
@@ -115,7 +120,9 @@ def _traced_scan(
 async def _traced_pages(
     pages: AsyncIterator[Iterable[T]], operation: str, target: SpanTarget
 ) -> AsyncIterator[Iterable[T]]:
-    """Yield `pages`, and record a span for the time that each one takes to arrive."""
+    """Yield each page of results from the iterator `pages`. Record an OpenTelemetry span for the
+    time spent fetching each page.
+    """
     is_first = True
     while True:
         # The span is created afterwards, because reaching the end is usually not a request.
@@ -154,7 +161,9 @@ def _tracer() -> Any:
 
 @contextmanager
 def _span(operation: str, target: SpanTarget, started_at: int | None = None) -> Iterator[Any]:
-    """Record the block as a span. `started_at` overrides its start, in Unix nanoseconds."""
+    """Record the enclosed `with` block as an OpenTelemetry span. `started_at`, if given, is the
+    span's start time in Unix nanoseconds.
+    """
     with _tracer().start_as_current_span(
         f"{operation} {target.name}".rstrip(),
         kind=_api().SpanKind.CLIENT,

@@ -134,7 +134,8 @@ class BrowsingMethods(KeyValue):
 
 
 async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: float) -> None:
-    """Append to `events` all events up to `revision` from `watch`, which watches a single key.
+    """Read the events of a single-key watch up to and including `revision`, and append them to the
+    queue `events`.
 
     Raise `DeadlineExceeded` if the watch does not advance for `seconds`.
     """
@@ -159,7 +160,9 @@ async def _collect(watch: Watch, revision: int, events: deque[Event], seconds: f
 
 
 class _Level:
-    """The state of one `list_level` call: a scan that skips the keys under each common prefix."""
+    """The state of one directory-style listing (`list_level`). The listing returns each
+    "subdirectory" as one entry and skips the keys inside it.
+    """
 
     def __init__(
         self, caller: Caller, prefix: Bytes, delimiter: Bytes, timeout: Duration | None
@@ -175,7 +178,8 @@ class _Level:
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
-        """Yield pages of the entries in the range of `query` that sort after the key `last`.
+        """Yield a directory-style listing of the key range in `query`, page by page. Start after
+        the key passed as `last`.
 
         Stop after `limit` entries, unless `limit` is 0.
         """
@@ -204,8 +208,10 @@ class _Level:
         return key[: index + len(self._delimiter)] if index >= 0 else b""
 
     async def _read_page(self, group: int, query: Query) -> ScanResult:
-        """Read one page of `query` from the partition `group`. Replace the keys under a common
-        prefix with one placeholder item, and move `next_key` past the last such prefix.
+        """Read one page of a directory-style listing from the partition `group`. Collapse the keys
+        in each "subdirectory" into one item whose key is their common prefix.
+
+        If the page ends inside a subdirectory, the returned `next_key` skips the rest of it.
         """
         size = query.range.limit = self._page_sizes.get(group, PAGE_ITEMS_MIN)
         route = self._caller.dispatcher.route(group, any_replica=bool(query.consistency))

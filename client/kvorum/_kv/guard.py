@@ -84,9 +84,11 @@ class LossGuard:
             self._has_cancelled = self._task.cancel()
 
     def exit(self, error: BaseException | None) -> KvorumError | None:
-        """Record the end of an `async with` block; `error` is the exception that it raised, or
-        None. If the lock or lease was lost, return the exception that reports the loss. Return None
-        if nothing was lost, or if an unrelated `error` should propagate.
+        """Record the exit from an `async with` block that held a lock or lease. If the lock or
+        lease was lost, return the exception that the block should raise; otherwise return None.
+
+        `error` is the exception that the block itself raised, or None. If it is unrelated to the
+        loss, return None so that it propagates.
         """
         task = self._task
         self._depth -= 1

@@ -67,7 +67,9 @@ TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
 
 
 class KeyValue:
-    """Key-value methods, shared by `AsyncClient` and `RecipeClient`."""
+    """The methods that read and write keys, such as `get`, `put` and `txn`. `AsyncClient` inherits
+    them, as does the internal client behind locks and queues (`RecipeClient`).
+    """
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -723,7 +725,8 @@ class KeyValue:
 
     @staticmethod
     def value(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """Select a key's value for a txn condition. The condition is false if the key is absent.
+        """Return an operand that stands for a key's value in a txn condition. The condition is
+        false if the key is absent.
 
         Args:
             key: The key.
@@ -741,7 +744,8 @@ class KeyValue:
 
     @staticmethod
     def version(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """Select a key's number of writes for a txn condition. An absent key has version 0.
+        """Return an operand that stands for a key's version in a txn condition. The version is the
+        number of writes to the key, or 0 if the key is absent.
 
         Args:
             key: The key.
@@ -759,7 +763,8 @@ class KeyValue:
 
     @staticmethod
     def create_revision(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """Select the revision that created a key for a txn condition; 0 if the key is absent.
+        """Return an operand that stands for a key's creation revision in a txn condition. The
+        revision is 0 if the key is absent.
 
         Args:
             key: The key.
@@ -777,7 +782,8 @@ class KeyValue:
 
     @staticmethod
     def mod_revision(key: Bytes, *, end: Bytes | None = None) -> Field:
-        """Select the revision of a key's last write for a txn condition; 0 if the key is absent.
+        """Return an operand that stands for the revision of a key's last write in a txn condition.
+        The revision is 0 if the key is absent.
 
         Args:
             key: The key.
@@ -819,8 +825,8 @@ async def exchange(
     *,
     reports_lease: bool = False,
 ) -> tuple[int, bool]:
-    """Compare-and-set: apply `put` if `condition` is true. Otherwise raise `Conflict`, which
-    carries the key's current item.
+    """Write a key only if `condition` is true (compare-and-set); `put` is the write request. If the
+    condition is false, raise `Conflict` with the key's current item.
 
     Return the revision of the write and, with `reports_lease`, whether the key had a lease.
     """

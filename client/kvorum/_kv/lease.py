@@ -113,8 +113,9 @@ class Lease:
         await self._leases.give_up(*self._end())
 
     def _end(self) -> list[KeptAliveLease]:
-        """Mark this `Lease` as ended, so that it can no longer be attached to keys. Return one
-        `KeptAliveLease` for each partition in which it was granted; the caller must revoke them.
+        """Mark this `Lease` as ended, so that it can no longer be attached to keys. Return a list
+        with one renewal record for each partition that has the lease. The caller must revoke the
+        lease in those partitions.
         """
         self._is_open = False
         while self._unconfirmed:
@@ -213,7 +214,9 @@ async def grant_in(group: int, lease: SupportsIndex | None) -> None:
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """Ensure that every `Lease` object that `txn` uses is granted in `group`."""
+    """Ensure that the partition `group` has every lease that the puts in `txn` use. Grant each
+    `Lease` object that does not exist there yet.
+    """
     for operation in (*txn.then, *txn.otherwise):
         match operation:
             case Txn():

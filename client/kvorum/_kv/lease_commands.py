@@ -219,7 +219,9 @@ def _new_id(caller: Caller) -> int:
 
 
 def _merge_parts(parts: Sequence[LeaseInfo]) -> LeaseInfo | None:
-    """Merge the states that several groups report for one lease."""
+    """Combine the `LeaseInfo` that each partition reports for the same lease. The result has all
+    keys and the shortest remaining time. Return None if `parts` is empty.
+    """
     if not parts:
         return None
     return replace(
@@ -245,8 +247,8 @@ class _Broadcast:
     async def send(
         self, command: Submission, decoder: Decoder[T]
     ) -> tuple[dict[int, T], list[BaseException]]:
-        """Send `command` to the Raft group of every partition. Return the results by group, and the
-        errors.
+        """Send `command` to the Raft group of every partition. Return a dict of the successful
+        results by group, and a list of the exceptions from the other groups.
         """
         table = await self._caller.table(decoder.arm, self._timeout)
         return await self._send(table.groups, command, decoder, self._timeout)
@@ -284,12 +286,11 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether the lease with the id `lease` is supposed to exist in every partition.
+        """Return whether the lease with the id `lease` must exist in every partition. This is true
+        only for leases created by `grant_lease`.
 
-        Only leases created by `grant_lease` are. The lease of a `Lease` object or of a put with a
-        TTL is not.
-
-        `groups` are the partitions in which the lease is known to exist.
+        The lease of a `Lease` object or of a put with a TTL exists only where it is used. `groups`
+        are the partitions in which the lease is known to exist.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False

@@ -46,7 +46,9 @@ class LeaseKeeper:
         return self.caller.environment.randomness.getrandbits(LEASE_BITS) | MANAGED_LEASE_MIN
 
     def now(self) -> float:
-        """Return monotonic seconds that include system suspend, for measuring lease lifetimes."""
+        """Return the time in seconds on the monotonic clock that measures lease lifetimes. This
+        clock keeps running while the machine is suspended.
+        """
         return self.caller.environment.clock()
 
     def keep(
@@ -75,7 +77,9 @@ class LeaseKeeper:
         return max(0.0, kept_lease.expires_at - self.now())
 
     def overdue(self, kept_lease: KeptAliveLease) -> str | None:
-        """Return why the lease must be considered expired, or None if it is valid."""
+        """Return an error message if the lease's TTL has passed on the local clock without a
+        renewal. Otherwise return None.
+        """
         return kept_lease.overdue(self.now())
 
     def drop(self, kept_leases: Iterable[KeptAliveLease]) -> "set[asyncio.Future[int]]":
@@ -94,7 +98,8 @@ class LeaseKeeper:
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> None:
-        """Stop renewing the leases, revoke them, and wait until they are revoked or have expired.
+        """Stop renewing the leases in `kept_leases`, and revoke them. Wait until the revocation
+        requests finish or the leases have expired.
 
         Cancelling the wait does not cancel the revocations.
         """
@@ -114,7 +119,9 @@ class LeaseKeeper:
         )
 
     def close(self) -> None:
-        """Revoke all leases and notify their holders."""
+        """Revoke all leases that this client renews. Report each one as lost to the lock or other
+        object that uses it.
+        """
         self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -126,7 +133,7 @@ class LeaseKeeper:
     # --- Timer ---
 
     def _on_new_loop(self) -> None:
-        """Recreate the timer after the client has moved to another event loop."""
+        """Recreate the lease renewal timer after the client's previous event loop was closed."""
         self._timer = None
         self._set_timer()
 
@@ -162,8 +169,8 @@ class LeaseKeeper:
         self._set_timer()
 
     def _renew(self, group: int, due: list[KeptAliveLease], now: float) -> None:
-        """Send one request to renew the leases `due` in `group`. The request is urgent: even
-        overloaded nodes accept it, so that locks are not lost.
+        """Send one request that renews several leases in the Raft group `group`. `due` is the list
+        of leases. Even overloaded nodes accept this request, so that locks are not lost.
         """
         batch = CommandBatch()
         batch.submissions.add().lease_keep_alive.leases.extend(

@@ -57,7 +57,8 @@ class KeptAliveLease:
             self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     def overdue(self, now: float) -> str | None:
-        """Return a reason if the lease's TTL has passed without renewal, otherwise None.
+        """Return an error message if this lease's TTL has passed without a renewal. Otherwise
+        return None.
 
         The result is also None if the client has stopped renewing the lease.
         """
@@ -126,7 +127,9 @@ class Renewals:
     def answered(
         self, requested: Iterable[KeptAliveLease], ttls_ms: Iterable[int], sent_at: float
     ) -> None:
-        """Process a renewal response. A TTL of 0 means that the lease has ended."""
+        """Apply the cluster's response to a lease renewal request. `ttls_ms` has one TTL for each
+        lease in the request. A TTL of 0 means that the lease has expired or was revoked.
+        """
         for kept_lease, ttl_ms in zip(requested, ttls_ms, strict=True):
             kept_lease.is_renewing = False
             if ttl_ms:
@@ -136,7 +139,7 @@ class Renewals:
         self._plan()
 
     def failed(self, requested: Iterable[KeptAliveLease], now: float) -> None:
-        """Schedule a retry for a renewal that got no response."""
+        """Schedule another renewal attempt for each lease whose renewal request has failed."""
         for kept_lease in requested:
             kept_lease.is_renewing = False
             kept_lease.renew_at = now + RETRY_SHARE * kept_lease.ttl

@@ -34,8 +34,9 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A follow-up read for a txn result that the node truncated. `result` is the truncated result.
-    `query` reads the same keys again, at the revision that the txn saw.
+    """An extra read that completes a txn result which the node truncated. The field `result` holds
+    the truncated data. The field `query` reads the same keys again, at the revision that the txn
+    saw.
     """
 
     query: wire.Query
@@ -124,7 +125,9 @@ async def _repeat(caller: Caller, route: Route, reads: Sequence[_Read], deadline
 def _executed(
     txn: wire.Txn, response: wire.TxnResult
 ) -> Iterator[tuple[wire.Operation, wire.Result]]:
-    """Yield the executed operations with their results in order, flattening nested txns."""
+    """Yield `(operation, result)` for each operation that `txn` executed, in order. Nested txns are
+    replaced by the operations that they executed.
+    """
     branch = txn.success if response.succeeded else txn.failure
     for operation, result in zip(branch, response.results, strict=False):
         if operation.HasField("txn"):
@@ -136,8 +139,9 @@ def _executed(
 def _truncated(
     steps: Sequence[tuple[wire.Operation, wire.Result]],
 ) -> Iterator[tuple[int, wire.Range, wire.RangeResult]]:
-    """Yield `(index, request, result)` for each get or count whose result the node truncated.
-    `steps` has the operations that a txn executed, each with its result.
+    """Find the gets and counts in a txn whose results the node truncated, and yield
+    `(index, request, result)` for each. `steps` lists the txn's executed operations with their
+    results.
     """
     for position, (operation, result) in enumerate(steps):
         if result.range.next_key and (operation.range.count_only or not operation.range.range_end):
@@ -158,14 +162,13 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return the revision at which to repeat a txn's range read, `read`, so that it returns the
-    same data as it did inside the txn.
+    """Return the revision at which to repeat a read from a txn, so that the repeated read sees the
+    same data. Return 0 if there is no such revision.
 
-    `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
-
-    Return 0 if there is no such revision. All writes of a txn share the revision `last`, so no
-    revision shows a range that was changed both before and after the read. Two nested txns can do
-    that even to a single key.
+    `read` is the range request, and `position` is its index in the txn. `writes` are the changes
+    that the txn made. All writes of a txn share the revision `last`, so no revision shows a range
+    that was changed both before and after the read. Two nested txns can do that even to a single
+    key.
     """
     if not writes:
         return last

@@ -381,7 +381,8 @@ class Watch:
         return self._connections.watches.places(self._reader)
 
     async def request_progress(self) -> None:
-        """Update `places` now, by asking each serving node up to which revision it has sent events.
+        """Update this watch's resume position (the `places` property) now. Each node that serves
+        the watch is asked for the revision up to which it has sent events.
 
         Otherwise the position of an idle watch advances only with the nodes' periodic progress
         notifications. This returns when each node has responded or its connection has ended.
@@ -463,8 +464,9 @@ class BlockingWatch(BlockingContext[Watch]):
 
 
 def _as_places(given: Any) -> dict[int, int]:
-    """Convert the `from_revision` argument `given` to a dict from group number to revision. `given`
-    is a saved value of `Watch.places`: a mapping or a list of pairs, possibly loaded from JSON.
+    """Convert a saved watch position to a dict from Raft group number to revision. The position is
+    an earlier value of `Watch.places`, as a mapping or a list of pairs. It may have been loaded
+    from JSON.
     """
     try:
         return {int(group): index(revision) for group, revision in dict(given).items()}

@@ -37,7 +37,8 @@ PARTIES_MAX = 64
 
 @traced("barrier.", "_client.caller")
 class Barrier:
-    """A gate that one client closes and any number of clients wait on.
+    """A distributed barrier. After one client closes it, any number of clients can wait until it is
+    opened again.
 
     Created by `AsyncClient.barrier`; do not construct it directly. A barrier is initially open.
 
@@ -165,8 +166,8 @@ class DoubleBarrier:
 
     @property
     def lost(self) -> asyncio.Event:
-        """An event that is set when the lease that registers this client at the barrier is lost.
-        The other clients may then leave the barrier without waiting for this one.
+        """An event that is set if this client loses the lease that registers it at the barrier. The
+        other clients then no longer wait for this client to finish.
         """
         return self._guard.lost
 
@@ -262,8 +263,8 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the clients to release from a barrier, if this client is the last of the
-    `parties` clients that must arrive. Otherwise return an empty list.
+    """Return the keys of the clients that may now pass a barrier. The list is empty unless this
+    client's arrival brings the number of waiting clients to the required count, `parties`.
 
     `state` has the barrier's keys, and `own` is this client's key. The clients to release are those
     with the oldest keys that have an empty value. The newest of these keys counts as the last to

@@ -66,8 +66,8 @@ class Contender:
         return self.ended.result() if self.ended.done() else self._leases.overdue(self.kept_lease)
 
     async def leave(self) -> None:
-        """Leave the wait queue by revoking this entry's lease, which deletes its key. Wait until
-        the cluster confirms the revocation or turns out to be unreachable.
+        """Leave the wait queue of a lock or similar object by revoking the lease on this client's
+        queue key. Wait until the cluster confirms the revocation or turns out to be unreachable.
         """
         await self._leases.give_up(self.kept_lease)
 
@@ -76,8 +76,8 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Record that this client is no longer in the wait queue of a lock or similar object,
-        because the cluster has deleted its key.
+        """Record that this client has lost its position in the wait queue of a lock or similar
+        object. This happens when the cluster deletes the client's key from the queue.
         """
         self.abandon()
         if not self.ended.done():
@@ -135,7 +135,8 @@ async def contend(
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
     """Await `step()` and return its result, retrying after `Unavailable` and `DeadlineExceeded`.
-    Stop and return None if `contender`, this client's entry in a wait queue, loses its lease.
+    Stop and return None if this client loses its entry in a wait queue, such as that of a lock.
+    `contender` is that entry.
     """
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded):
@@ -145,7 +146,7 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Return a `Participant` that describes the client that stored `key` and `value` in the wait
-    queue of a lock or similar object. The key ends with that client's fencing token.
+    """Decode one key-value pair from the wait queue of a lock or similar object. Return a
+    `Participant` with the value and the fencing token, which is stored at the end of the key.
     """
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

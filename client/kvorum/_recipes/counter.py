@@ -93,7 +93,8 @@ class Counter:
 
     @cached_property
     def _lock(self) -> Lock:
-        """The distributed lock that a counter in the "pessimistic" mode holds while it adds.
+        """The distributed lock that protects each update of this counter, if the counter's mode is
+        "pessimistic".
 
         All tasks that use this counter share it, so that only one of them is in the cluster's wait
         queue.
