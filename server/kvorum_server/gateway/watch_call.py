@@ -39,7 +39,7 @@ class WatchOutput(Protocol):
     """The response stream to which a watch sends its events."""
 
     def can_send(self, size: int) -> bool:
-        """Return whether `size` bytes of events may be sent now."""
+        """Return whether `size` more bytes of watch events may be sent to the client now."""
         ...
 
     async def wait_for_capacity(self, size: int) -> None:
@@ -47,8 +47,9 @@ class WatchOutput(Protocol):
         ...
 
     def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
-        """Send a `batch` of watch events, or a progress notification if `batch` is None. A client
-        that has received it would resume the watch at `positions`.
+        """Send the watch events in `batch`, or a progress notification if `batch` is None.
+        `positions` gives, for each partition, the point from which the client could then resume the
+        watch.
         """
         ...
 
@@ -69,8 +70,9 @@ class GrpcOutput:
         await self._context.wait_for_capacity(size)
 
     def send(self, batch: EventBatch | None, positions: Sequence[Position]) -> None:
-        """Send one message with the events in `batch`, if any, and the `positions` at which the
-        client would resume the watch.
+        """Send one gRPC message with the watch events in `batch`, if any. The message also has the
+        revision in each partition from which the client could resume the watch, taken from
+        `positions`.
         """
         resume = b"".join([_encode_resume(one.group, one.revision) for one in positions])
         if batch is None:
@@ -127,8 +129,8 @@ class WatchCall:
         self._is_quiet = True
 
     def can_accept(self, size: int) -> bool:
-        """Return whether the call can send `size` bytes of events now. If not, wake the call's
-        task.
+        """Return whether `size` bytes of watch events can be sent to the client now. If not, wake
+        the task that serves this watch, so that it waits until sending is possible.
         """
         if self._output.can_send(size):
             return True
@@ -141,5 +143,5 @@ class WatchCall:
         self._output.send(batch, self._subscription.positions)
 
     def failed(self, error: KvorumError) -> None:
-        """Pass the `error` that has ended the subscription to the call's task."""
+        """Wake the task that serves this watch, and pass it the `error` that ended the watch."""
         self._detached.set_result(error)

@@ -55,8 +55,9 @@ class SharedBuffers:
         self._encoding = asyncio.Lock()
 
     def resize(self, call: "HttpExchange", old_bytes: int, new_bytes: int) -> None:
-        """Record that `call` now buffers `new_bytes` instead of `old_bytes`. If the memory limit is
-        exceeded, abort this call or a slower one.
+        """Record that an API call now buffers `new_bytes` bytes instead of `old_bytes`. If all
+        calls together exceed the memory limit, abort those that have held memory for too long. If
+        that frees too little, abort the call that has just grown.
         """
         if new_bytes < old_bytes:
             self.budget.release(call, old_bytes)
@@ -69,9 +70,11 @@ class SharedBuffers:
             self.has_capacity.set()
 
     async def next_part(self, texts: Iterator[str]) -> bytes:
-        """Return at least PART_BYTES from the lazy JSON encoder `texts`, or less at its end.
+        """Return the next chunk of a JSON response, built from the strings that the iterator
+        `texts` yields. Every chunk except the last has at least ``PART_BYTES`` bytes.
 
-        Only one call encodes in each event loop iteration, so that many cannot stall the node.
+        Only one API call encodes in each event loop iteration, so that many calls cannot stall the
+        node.
         """
         async with self._encoding:
             part = bytearray()
@@ -123,8 +126,8 @@ class ApiCalls:
 
 
 class HttpExchange:
-    """Streams the response to one HTTP request, with flow control. Its buffers count against the
-    memory limit of `buffers`.
+    """Streams the response to one HTTP request, with flow control. The buffered bytes count against
+    a memory limit that all of the node's API calls over HTTP share.
 
     Create it in the request's handler, and call :meth:`close` before the handler returns.
     """
@@ -171,7 +174,9 @@ class HttpExchange:
             self._add_unsent(len(message))
 
     async def _write_message(self, message: bytes) -> None:
-        """Send the queued `message` and release its memory. Subclasses may convert it first."""
+        """Write one queued response message to the client, and stop counting it as buffered. A
+        subclass may override this to change the encoding, for example to JSON.
+        """
         await self._write(message)
         self._add_unsent(-len(message))
 

@@ -190,7 +190,8 @@ class Dashboard:
         return {**await key_browser.read_key(client, key, revision), "editable": self._is_editable}
 
     async def _write(self, request: web.Request, client: AsyncClient) -> Json:
-        """Write or delete a key if it is still at the revision that the request names.
+        """Handle a PUT or DELETE from the dashboard: write or delete a key. The change is made only
+        if the key's revision still equals the query parameter ``revision``.
 
         Other sites cannot send this request: a browser first asks for permission to send a
         cross-origin PUT or DELETE, which the node never grants.

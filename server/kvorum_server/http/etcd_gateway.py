@@ -95,7 +95,7 @@ JSON_OVERHEAD_BYTES: Final = 64 << 10
 
 
 class JsonGateway:
-    """Serves etcd's API (`api`) as JSON over HTTP. It checks each caller's permissions itself.
+    """Serves etcd's API as JSON over HTTP, and checks the client's permissions for each request.
 
     `checks` returns the node's readiness checks, and `hosts` the host names that browsers may use.
     """
@@ -118,7 +118,7 @@ class JsonGateway:
         self._calls = calls
 
     def routes(self) -> list[web.RouteDef]:
-        """Return the gateway's routes."""
+        """Return the HTTP routes of etcd's JSON API, including ``/version`` and ``/health``."""
         calls = [
             web.post(prefix + path, partial(self._call, name, self._signature(name)))
             for path, name in PATHS.items()

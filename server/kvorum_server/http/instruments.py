@@ -69,8 +69,10 @@ class Instruments:
         self._leaders: dict[GroupId, str | int] = {}
 
     def record_turn(self, effects: Effects, begun_at: float, ended_at: float) -> None:
-        """Record the metrics of one batch of events that the node processed from `begun_at` to
-        `ended_at`, with the result `effects`. Call this after the batch's replies are sent.
+        """Update the metrics after the node has processed one batch of events and sent the replies.
+
+        Processing ran from `begun_at` to `ended_at` (seconds). `effects` lists the requests served,
+        the requests rejected and the state changes of the batch.
         """
         self.turns.observe(ended_at - begun_at)
         for served in effects.served:

@@ -24,7 +24,7 @@ from kvorum_server.http.probes import Check
 
 
 class Metrics(Collector):
-    """A collector that reads all values at scrape time."""
+    """The Prometheus collector for a node's metrics. It reads all values at scrape time."""
 
     def __init__(
         self,

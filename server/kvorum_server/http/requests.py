@@ -18,7 +18,9 @@ def remember_caller(request: web.Request, caller: RemoteCaller) -> None:
 
 
 def caller_of(request: web.Request) -> RemoteCaller:
-    """Return the caller, with the token from the ``Authorization`` header or the cookie."""
+    """Return an object that identifies the client that sent `request`. It carries the login token
+    from the ``Authorization`` header, or else from the login cookie.
+    """
     if CALLER in request:
         known: RemoteCaller = request[CALLER]
         return known

@@ -171,8 +171,10 @@ class HttpServer:
         self, routes: Sequence[web.RouteDef], calls: ApiCalls | None = None
     ) -> Callable[[], asyncio.Protocol]:
         """Start an aiohttp application that serves `routes`, and return its asyncio protocol
-        factory. Connections beyond CONNECTIONS_MAX are rejected with status 503, not counting those
-        with a running call in `calls`.
+        factory.
+
+        Once ``CONNECTIONS_MAX`` connections are open, new ones are rejected with status 503. The
+        limit excludes connections with a running API call; `calls` tracks their number.
         """
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
@@ -205,7 +207,10 @@ class HttpServer:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Authorize the request. Log an unexpected handler error and return status 500."""
+        """Authorize `request` and pass it to `handler`, as aiohttp middleware. API routes do their
+        own authorization. If `handler` raises an unexpected exception, log it and respond with
+        status 500.
+        """
         is_routed = request.match_info.http_exception is None
         if not (is_routed and request.path.startswith(API_PREFIXES)):
             await self._authorize(request)
@@ -246,7 +251,9 @@ class HttpServer:
         ]
 
     async def _live(self, request: web.Request) -> web.Response:
-        """Report liveness, which only requires that the event loop responds."""
+        """Handle the liveness probe. It always reports success, because any response shows that the
+        event loop is running.
+        """
         return _probe_response("livez", (Check("event loop"),), request)
 
     async def _ready(self, request: web.Request) -> web.Response:

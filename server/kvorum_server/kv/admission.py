@@ -181,10 +181,12 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, used: int, depth: int) -> int:
-        """Validate the etcd-style `txn` and its nested txns. Return `count` increased by the number
-        of their operations and compares. `used` is how much of ``transaction_operations_max`` the
-        enclosing txns have used: each uses the length of its longest list (compares, success or
-        failure).
+        """Validate the etcd-style transaction `txn` and those nested in it. Return `count` plus the
+        number of their operations and compares.
+
+        `used` is the part of the limit ``transaction_operations_max`` that the enclosing
+        transactions have consumed. Each consumes the length of its longest list: compares, success
+        or failure.
         """
         limit = self._config.transaction_operations_max
         _at_most(

@@ -34,8 +34,8 @@ class RowCache:
         self._young_bytes = 0
 
     def find(self, key: bytes, missing: bytes | None = None) -> bytes | None:
-        """Return the cached value for `key`, or None if the cache records that the key does not
-        exist. Return the default `missing` if the cache knows nothing about the key.
+        """Return the cached value for `key`, or None if the key is cached as nonexistent. On a
+        cache miss, return the value passed as `missing`.
         """
         row = self._young.get(key, missing)
         if row is not missing:

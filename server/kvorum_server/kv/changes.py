@@ -71,7 +71,8 @@ class Changes:
         return max(self.oldest_revision - 1, last_deleted + 1)
 
     def listen(self) -> None:
-        """Start a new in-memory buffer of watch events, discarding the previous one.
+        """Start buffering new watch events in memory, so that watches need not read them from
+        storage. Discard any events buffered so far.
 
         Called when the first watch starts, and after the events of each batch are delivered.
         """

@@ -68,9 +68,10 @@ class Cleaner:
         """The key of the last event row that was visited but kept."""
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Delete one batch of compacted history: about `events_max` watch events up to
-        `compacted_revision`, and the key versions that they replaced. Return whether more may be
-        left. A storage row holds several events and is never deleted in part.
+        """Delete one batch of compacted history, and return whether more may be left.
+
+        A batch is about `events_max` watch events up to `compacted_revision`, plus the key versions
+        that they replaced. A storage row holds several events and is never deleted in part.
         """
         if self._cleared_revision == compacted_revision:
             return False
@@ -158,8 +159,8 @@ class Retention:
                 self.note(EVENT_ROW.unpack_from(row[1])[0], last_revision)
 
     def note(self, stamp: int, revision: int) -> None:
-        """Record that the group was at `revision` when its clock read `stamp` milliseconds. These
-        samples are used to estimate the age of revisions.
+        """Record that the key-value store was at `revision` at the Raft log timestamp `stamp` (ms).
+        These samples are used to estimate the age of revisions.
         """
         samples, age_ms = self._samples, self._age_ms
         if not age_ms:

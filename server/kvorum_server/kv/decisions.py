@@ -34,8 +34,8 @@ SKIP_UNSETTLED_LEVEL = 5
 
 
 class Decision(NamedTuple):
-    """The outcome of a transaction. ``since`` is the time of the decision, in milliseconds on the
-    group's clock.
+    """The outcome of a transaction. ``since`` is the timestamp (ms) of the Raft log entry that
+    decided the outcome.
     """
 
     identity: TransactionId

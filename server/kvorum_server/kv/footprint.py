@@ -11,7 +11,7 @@ Span = tuple[bytes, bytes]
 
 
 class KeySet(NamedTuple):
-    """Single keys and ranges of keys."""
+    """A set of keys, stored as individual keys and key ranges."""
 
     keys: frozenset[bytes]
     ranges: frozenset[Span]
@@ -25,8 +25,8 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether one of this set's key ranges contains a single key of the set `other`, or
-        the start key of one of the ranges of `other`.
+        """Return whether any key range of this set contains a key of `other`. For the ranges in
+        `other`, only the start keys are tested.
         """
         return any(
             any(is_in_range(key, start, end) for key in other.keys)

@@ -68,7 +68,9 @@ class GroupView:
         )
 
     def leases(self, *, with_owners: bool = False) -> Iterator[bytes]:
-        """Yield the encoded leases in id order. The view must still be open."""
+        """Yield the leases in this snapshot in id order, encoded for a backup. Call this before
+        :meth:`close`.
+        """
         for rest, row in self._rows(Table.LEASE):
             (lease,) = LEASE_ID.unpack(rest)
             ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
@@ -76,7 +78,9 @@ class GroupView:
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner)
 
     def items(self) -> Iterator[bytes]:
-        """Yield the encoded items in key order. The view must still be open."""
+        """Yield the key-value items in this snapshot in key order, encoded for a backup. Call this
+        before :meth:`close`.
+        """
         for escaped, row in self._rows(Table.CURRENT):
             create_revision, mod_revision, version, lease, _, _ = VERSION.unpack_from(row)
             key, value = unescape(escaped), row[VERSION.size :]
@@ -113,11 +117,10 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the revision at which a Raft group starts after it is restored from a backup. `held`
-    is the revision that the group had when the backup was taken.
+    """Return the first revision of a Raft group that is restored from a backup.
 
-    This is `now`, a lower bound such as the current time, or ``held + bump`` if `now` is not
-    greater than `held`.
+    `held` is the group's revision in the backup, and `now` is a lower bound, such as the current
+    time. The result is `now` if that exceeds `held`, and ``held + bump`` otherwise.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -126,7 +129,8 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
 
 
 def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0) -> MetaRow:
-    """Return the log position and revision at which a group restored from a backup starts.
+    """Return the initial metadata of a Raft group that is restored from a backup: its log index,
+    term, timestamp and revisions. `saved` holds the group's values in the backup.
 
     The revision is the saved one plus `revision_bump`, or `revision_min` if that is above the saved
     one, which keeps it above earlier restores. All lower revisions are compacted. A client that
@@ -219,7 +223,8 @@ def leases_error(last: int, leases: Iterable[BackupLease]) -> str | None:
 def items_error(
     saved: BackupGroup, leases: Container[int], last_key: bytes, items: Sequence[BackupItem]
 ) -> str | None:
-    """Return why the `items` of a backed-up group are invalid, or None.
+    """Validate a batch of key-value `items` from a backup. Return an error message, or None if all
+    are valid.
 
     Their keys must ascend from `last_key`, and their leases must be in `leases`.
 

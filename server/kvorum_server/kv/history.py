@@ -174,8 +174,9 @@ class History:
         row: bytes,
         pending: Pending | None,
     ) -> bytes | None:
-        """Return the past version of a key that `row`, a record of the history table, holds or
-        points to. Return None if it records a deletion.
+        """Decode `row`, a stored history record, and return the past version of a key that it
+        describes. The version is either in the record or in a watch event that the record refers
+        to. Return None if the record marks a deletion.
         """
         if row[0] == HistoryKind.INLINE:
             return row[1:]

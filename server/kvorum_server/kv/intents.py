@@ -65,7 +65,8 @@ class Intents:
         return [self._intent(operation) for operation in part.writes]
 
     def check_leases(self, part: TransactionPart) -> None:
-        """Reject a transaction that depends on a key whose lease has expired or was revoked.
+        """Raise a LOCKED error if a transaction reads or increments a key whose lease has expired
+        or was revoked.
 
         Such a key is deleted as soon as it is unlocked, so a new lock would keep it alive.
         """
@@ -108,7 +109,8 @@ class Intents:
                 )
 
     def write(self, part: TransactionPart) -> None:
-        """Apply a transaction's prepared writes. `part` holds its operations in this Raft group.
+        """Apply the puts and deletes that a transaction has prepared in this Raft group. They are
+        listed in ``part.writes``.
 
         A put detaches the key from its lease, but an increment does not.
         """

@@ -70,10 +70,11 @@ class LeaseState(NamedTuple):
 
 
 def id_offset_of(group: int, level: int) -> int:
-    """Return the number that partition `group` adds to the lease ids it chooses at feature `level`.
+    """Return the offset that the partition `group` adds to the lease ids that it generates. The
+    offset is 0 if the cluster's format version `level` predates these offsets.
 
-    Clients revoke a lease in all partitions, so the ids that they choose must differ. The result
-    leaves the ids below 2**53, which JSON can represent.
+    Clients revoke a lease in all partitions, so different partitions must generate different ids.
+    The result leaves the ids below 2**53, which JSON can represent.
     """
     return (group - 1) % 1024 << 42 if level >= DISTINCT_IDS_LEVEL else 0
 
@@ -263,8 +264,9 @@ class LeaseTable:
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection if a key cannot be attached to the lease with the id `identity`: the
-        lease is missing, expired, revoked, full, or private to another key.
+        """Raise Rejection if a key cannot be attached to the lease with the id `identity`. The
+        lease must exist, be neither expired nor revoked, and be below its key limit. A lease that
+        was created for one key's TTL accepts no other key.
 
         `present_lease` is the lease that the key has now.
         """
@@ -357,14 +359,19 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease` under the id `identity`, or delete it if it is no longer needed. A lease
-        without keys is deleted if it has expired, was revoked, or existed only for one key's TTL.
+        """Store the updated `lease`, or delete it if it is no longer needed. `identity` is the
+        lease id.
+
+        A lease without keys is no longer needed if it has expired, was revoked, or existed only for
+        one key's TTL.
         """
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 
     def _set(self, identity: int, lease: LeaseState | None) -> None:
-        """Store `lease`, or delete the lease if it is None."""
+        """Set the state of the lease with the id `identity` to `lease`. Passing None deletes the
+        lease.
+        """
         before = self._leases.get(identity)
         if self._undo is not None:
             self._undo.setdefault(identity, before)

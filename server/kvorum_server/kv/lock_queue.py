@@ -92,9 +92,11 @@ class QueueEntry:
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Extend the lifetime of this lock queue entry, so that it keeps its position until the
-        client retries. The lifetime becomes at least `intervals` times the delay between the
-        client's last two attempts, up to a fixed maximum.
+        """Postpone the expiry of this lock queue entry, so that it keeps its position until the
+        client retries.
+
+        The new lifetime is at least the delay between the client's last two attempts, multiplied by
+        `intervals`. It never exceeds ``WAIT_MS_MAX``.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -210,8 +212,9 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Create, renew or release a transaction's reservation of the keys that it will use. Return
-        whether the transaction may proceed.
+        """Create, renew or release a transaction's reservation of keys. A reservation gives the
+        transaction priority over later requests. Return False if the transaction must still wait
+        for the keys, and True otherwise.
 
         ``applied`` and ``last_index`` are log indexes of this replica. Raises Rejection if the
         queue is full or waiting in it is pointless.
@@ -287,9 +290,9 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the waiting request `own` is first in line for its keys. It is not if a
-        transaction reserved conflicting keys earlier and that reservation has not expired. A
-        backup's request is always first.
+        """Return whether the lock queue entry `own` is first in line for its keys: no earlier
+        transaction holds an unexpired, conflicting reservation. An entry made for a backup always
+        counts as first.
         """
         return own.footprint.is_backup or not any(
             entry.is_reservation
@@ -300,9 +303,8 @@ class LockQueue:
         )
 
     def _has_predecessor(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the queued request `own` must wait for another entry of the lock queue. It
-        must wait if an unexpired entry has higher priority and needs conflicting access to its
-        keys.
+        """Return whether the lock queue entry `own` must wait for another entry. That is the case
+        if an unexpired entry with higher priority needs conflicting access to the same keys.
         """
         return any(
             own.footprint.conflicts_with(entry.footprint)
@@ -310,8 +312,8 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the waiting request `own` is now first in the lock queue for its keys. It may
-        use those keys once the Raft log has been applied up to the index `last_index`.
+        """Record that the lock queue entry `own` is now first in line for its keys. Its request may
+        use the keys once the Raft log has been applied up to `last_index`.
 
         Conflicting queue entries that have expired lose their priority.
         """
@@ -408,8 +410,9 @@ class LockQueue:
                 yield entry
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
-        """Yield the unreleased entries of the lock queue that might use a key in `footprint`, a
-        request's read and write sets.
+        """Yield the lock queue entries that might use the same keys as a request. `footprint` holds
+        the keys that the request reads and writes. Reservations that were already released are
+        skipped.
         """
         if footprint.reads.ranges or footprint.writes.ranges:
             yield from (entry for entry in self._entries.values() if not entry.is_released)
@@ -470,9 +473,10 @@ class LockQueue:
 
 def _may_block_locks(command: Submission, level: int) -> bool:
     """Return whether `command`, while it waits for a lock, has priority over transactions that
-    arrive later. The result depends on `level`, the protocol version that the cluster uses.
+    arrive later. If so, they cannot acquire new locks on its keys before it is retried.
 
-    If so, they cannot acquire new locks on its keys before it is retried.
+    Writes outside a transaction get this priority only if the cluster's format version `level` is
+    at least ``RESERVATION_LEVEL``.
     """
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL
@@ -481,7 +485,9 @@ def _may_block_locks(command: Submission, level: int) -> bool:
 
 
 def _is_final(command: Submission, result: Result) -> bool:
-    """Return whether `result` completes the request, so that no retry or commit will follow."""
+    """Return whether the client is finished with `command` after it receives `result`. This is
+    false if the client is expected to retry, or if `command` only prepares a transaction.
+    """
     if result.HasField("txn"):
         return result.txn.succeeded
     is_retried = result.error.code in (ErrorCode.LOCKED, ErrorCode.CONFLICT)

@@ -87,8 +87,9 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether `key` may be read now: it has no write lock, or the lock was acquired
-        after `asked_at`, the time (ms, on the group's clock) at which the read first arrived.
+        """Return whether `key` has no write lock that blocks a read. A lock acquired after
+        `asked_at` is ignored. `asked_at` is the Raft log timestamp (ms) at which the read first
+        arrived.
 
         An exclusive lock blocks readers because its transaction may already be committed in another
         group, and a client that knows this must not read the old value. A single-key read ignores
@@ -110,7 +111,8 @@ class LockTable:
         )
 
     def may_read_range(self, start: bytes, range_end: bytes) -> bool:
-        """Return whether no key in the range, existing or not, has an exclusive lock.
+        """Return whether no key in [`start`, `range_end`) has a write lock. Locks on keys that do
+        not exist yet also count.
 
         Unlike ``may_read``, this ignores no locks. Otherwise a reader could see the old value of a
         locked key next to a key written after that transaction was acknowledged. Instead, writers
@@ -126,8 +128,8 @@ class LockTable:
         return min(self._since[one] for key, one in writers if is_in_range(key, start, range_end))
 
     def prepared_until(self, log_time: int) -> Iterator[TransactionPart]:
-        """Yield the locked reads and writes of each transaction that acquired its locks at or
-        before `log_time` (ms).
+        """Yield the read and write sets of each transaction that acquired its locks at or before
+        the Raft log timestamp `log_time` (ms).
         """
         for number, since in self._since.items():
             if since > log_time:

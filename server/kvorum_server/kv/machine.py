@@ -121,8 +121,8 @@ class KvMachine:
         tokens: TokenRange | None = None,
         cache: RowCache | None = None,
     ) -> None:
-        """Load the state from the storage engine's rows with the key prefix `space`. If there are
-        none, the group starts empty.
+        """Load a partition's key-value state from the storage engine, or start empty if none is
+        stored. `space` is the number that prefixes the partition's storage keys.
 
         `cache` is shared with the other partitions of the node. Raises NewerFormat or DamagedRows
         if the rows cannot be read.
@@ -172,7 +172,7 @@ class KvMachine:
         }
 
     def _make_handlers(self) -> dict[str, Callable[[Any], bytes]]:
-        """Return the handler of each command. Most handlers run a single operation."""
+        """Return a mapping from each command type, such as "put", to its handler function."""
         handlers: dict[str, Callable[[Any], bytes]] = {
             "put": self._put,
             "txn": self._txn,
@@ -209,8 +209,8 @@ class KvMachine:
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the client commands in `submissions` that must wait, because an
-        earlier request is waiting for their keys.
+        """Return the indexes of the commands in `submissions` that must be delayed. A command is
+        delayed if an earlier request in the lock queue needs the same keys.
         """
         queue = self._transactions.queue
         if not queue:
@@ -427,9 +427,8 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Ask this replica to hash its data for a consistency check, by setting the flag
-        ``hash_due``. The flag is set only if this release supports the hash format that `command`
-        requests.
+        """Request a hash of this replica's data for a consistency check, by setting ``hash_due``.
+        No hash is requested if this server version does not support ``command.format``.
         """
         self.hash_due = command.format == HASH_FORMAT
         result = Result()
@@ -465,8 +464,8 @@ class KvMachine:
             return self._with_range_limit(rejection.result())
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Reserve the keys that a transaction will use, so that it has priority over later
-        requests. Raise a LOCKED error if the transaction must still wait for those keys.
+        """Reserve the keys that a transaction will use, which gives the transaction priority on
+        them over later requests. Raise a LOCKED error if the keys are not available yet.
         """
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(

@@ -46,7 +46,8 @@ FIRST_REVISION = 1
 
 
 class Versions:
-    """Writes keys to a group's multi-version map and assigns their revisions.
+    """Writes and deletes the keys of one Raft group and assigns their revisions. Replaced versions
+    are kept for reads at past revisions (MVCC).
 
     >>> from kvorum_server.config import Config
     >>> from kvorum_server.storage.memory import MemoryEngine
@@ -176,7 +177,8 @@ class Versions:
         return self._overlay.get(tombstone) is not None
 
     def begin_transaction(self) -> None:
-        """Start recording changes, including those to leases, until ``commit`` or ``roll_back``.
+        """Start an undo log for changes to keys and leases. ``commit`` keeps the changes, and
+        ``roll_back`` undoes them.
 
         A txn may be rejected partway, so the previous value of each row is saved. ``roll_back``
         writes those values again, which leaves the state as if nothing had been written.
@@ -226,8 +228,9 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """Return the encoded version of `key` at `revision` from the buffered writes of the log
-        entry that is being applied. `chunk` is the index of the buffer that contains it.
+        """Return the encoded version of `key` that the current log entry wrote at `revision`. That
+        entry's writes are still in memory, in a list of buffers. `chunk` is the index of the buffer
+        to search.
         """
         parts = self._chunks[chunk]
         for place in range(1, len(parts), 3):

@@ -89,7 +89,9 @@ class Operations:
         result.put.revision = versions.revision_so_far
 
     def _sequential(self, prefix: bytes) -> bytes:
-        """Return the key that a sequential put creates: `prefix` plus the new revision in hex."""
+        """Return a new key that consists of `prefix` followed by the next revision as 16 hex
+        digits. This implements the put option that appends the revision to the key.
+        """
         key = prefix + b"%016x" % (self._versions.revision + 1)
         self.check_written(key)
         return key
@@ -158,8 +160,8 @@ class Operations:
         result.increment.revision = self._versions.revision_so_far
 
     def sum_of(self, increment: Increment) -> tuple[int, int]:
-        """Return the value that `increment` would store in its key, and that key's lease id,
-        without changing the key.
+        """Compute the result of an increment operation without storing it. Return the key's new
+        integer value and the key's lease id.
         """
         present = self._versions.get(increment.key)
         number, lease = 0, 0
@@ -193,8 +195,8 @@ class Operations:
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
     ) -> None:
-        """Revoke a lease and delete its keys. With `whole`, all keys must be deleted by this
-        command: raise a RANGE_TOO_LARGE error if there are more than `budget` allows.
+        """Revoke a lease and delete its keys. If `whole` is true, this one command must delete all
+        the keys: raise a RANGE_TOO_LARGE error if they exceed the key limit in `budget`.
         """
         lease = self._leases.find_own(revoke.lease)
         if lease is None:
@@ -257,8 +259,8 @@ class Operations:
             self._locks.check_read_range(compare.key, compare.range_end)
 
     def range(self, query: Range, result: Result, budget: Budget) -> None:
-        """Run a range read that is part of a txn, and store the items in `result`. If `query` names
-        a past revision, it may read only a single key.
+        """Run the range read `query` inside a Txn command, and store the items found in `result`. A
+        read at a past revision is limited to a single key.
         """
         versions = self._versions
         if query.revision:

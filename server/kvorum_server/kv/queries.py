@@ -127,9 +127,9 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Check a stale read for locks. Raise a LOCKED error if `query` reads a key that was
-        write-locked at or before the time ``query.asked_at``. `arm` is the kind of query, such as
-        "get".
+        """Raise a LOCKED error if `query`, a read that accepts stale data, covers a write-locked
+        key. Only locks acquired at or before the time ``query.asked_at`` count. `arm` is the kind
+        of query, such as "get".
 
         Transactions that prepared later are ignored, because they were not committed at that time.
         """

@@ -33,9 +33,10 @@ class Rejection(Exception):
         return Result(error=self.error)
 
     def stored_result(self, level: int) -> bytes:
-        """Return this error as an encoded Result, which must be identical on all replicas. `level`
-        is the log entry's format version. If it predates the current wording, use the legacy
-        message.
+        """Return this error as an encoded Result, which must be identical on all replicas.
+
+        `level` is the log entry's format version. Entries from before ``REWORDED_LEVEL`` get the
+        error message that older releases produce.
         """
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:

@@ -156,8 +156,8 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _answer_to_any_user(self, request: RequestId) -> bytes | None:
-        """Return the stored result of an earlier run of `request`, regardless of which user sent
-        it, or None if there is none.
+        """Return the cached result of the command with the request id `request`, or None if there
+        is none. The result may belong to any user.
 
         This serves a request that is retried after auth was disabled.
         """

@@ -113,8 +113,8 @@ TOMBSTONE = bytes((HistoryKind.TOMBSTONE,))
 
 
 def owner_in(row: bytes, end: int) -> int:
-    """Return the numeric id of the owning user, which is the last field of the stored value `row`
-    and starts at offset `end`. Return 0 (no owner) if `row` ends at that offset.
+    """Return the owner's user id from `row`, a stored session or lease. The id is an optional last
+    field at the byte offset `end`. Return 0 (no owner) if the field is absent.
     """
     return int(OWNER.unpack_from(row, end)[0]) if len(row) > end else 0
 

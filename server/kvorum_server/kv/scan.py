@@ -63,8 +63,9 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return the work that a command or query has done so far: the number of keys processed
-        plus the number of items returned. `config` holds the limits that this budget started with.
+        """Return the number of keys processed plus the number of items returned by the current
+        command or query. `config` supplies the initial limits, from which the remaining counts are
+        subtracted.
         """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left
@@ -119,8 +120,8 @@ class Page:
 
 
 class RangeScan:
-    """A range query that reads an engine snapshot in several steps, so that a large range does not
-    block the node. Implements the ``RunningScan`` interface.
+    """A range query that reads a storage engine snapshot in several steps, so that a large range
+    does not block the node. Call ``advance`` until it returns the result.
     """
 
     __slots__ = ("_on_done", "_page", "_rows", "_slice_rows", "_snapshot")
@@ -133,8 +134,11 @@ class RangeScan:
         slice_rows: int,
         on_done: Callable[[Result], None] | None = None,
     ) -> None:
-        """Create a range scan that reads `rows` into `page` in steps of `slice_rows` rows.
-        `on_done` is called with the result when the scan completes.
+        """Create a scan that adds the stored keys and values from the iterator `rows` to the result
+        builder `page`.
+
+        Each step reads up to `slice_rows` rows. `on_done` is called with the result when the scan
+        completes.
         """
         assert slice_rows > 0, "slice_rows must be positive"
         self._on_done = on_done

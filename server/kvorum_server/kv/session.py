@@ -216,9 +216,9 @@ class SessionTable:
     def check_sequence(
         self, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
-        """Check whether the command with the number `sequence` in `session` should run, and return
-        None if so. Return the cached result if the command is a retry. Return an encoded error if
-        the number is out of range or the session's result cache is full.
+        """Check the sequence number of a command in a client session. Return None if the command
+        should run, or its cached result if it is a retry. Return an encoded error if `sequence` is
+        out of range or the session's result cache is full.
 
         After None, the caller applies the command and passes its result to ``Session.keep``.
         """

@@ -53,9 +53,9 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts a transaction with an unknown outcome, once no other
-        participating Raft group can have committed it. Until then, return None. `phase` is the
-        transaction's three-phase commit state.
+        """Return the command that aborts a three-phase transaction, if every other participating
+        Raft group has ruled out a commit. Otherwise return None. `phase` is the transaction's
+        stored state.
         """
         if self.pending:
             return None

@@ -257,8 +257,9 @@ class Transactions:
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Abort a three-phase transaction because its client timed out or another group aborted it.
-        A client timeout is ignored once this group has pre-committed.
+        """Abort a three-phase transaction in this Raft group. The cause is either a timeout of the
+        transaction's client or an abort in another participating group. A timeout is ignored once
+        this group has pre-committed.
         """
         result.done.SetInParent()
         number = drop.transaction.number
@@ -328,7 +329,8 @@ class Transactions:
         result.decide.revision = self._versions.revision_so_far
 
     def _decide(self, decide: Decide, budget: Budget) -> TransactionOutcome:
-        """Commit or abort a transaction as `decide` requests, and record the outcome.
+        """Commit a transaction if ``decide.commit`` is true, and abort it otherwise. Store and
+        return the outcome.
 
         A commit that is rejected is recorded as an abort.
         """
@@ -357,8 +359,8 @@ class Transactions:
         return COMMITTED
 
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
-        """Write the outcome of the transaction named in the command `recover` to `result`. The
-        outcome is PENDING if the transaction may still commit.
+        """Look up the outcome of the transaction ``recover.transaction``, and write it to `result`.
+        The outcome is PENDING if the transaction may still commit.
 
         In three-phase commit, any participant may know the outcome. This is a command and not a
         query because its entry advances log time.
@@ -397,7 +399,9 @@ class Transactions:
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 
     def settle(self, settle: Settle, result: Result, _: Budget) -> None:
-        """Record that some of the Raft groups in a transaction have applied its commit or abort."""
+        """Record that the participating Raft groups listed in the command have applied a
+        transaction's commit or abort. They need not be notified again.
+        """
         self._decisions.settle(settle)
         result.done.SetInParent()
 

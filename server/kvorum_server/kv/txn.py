@@ -136,10 +136,10 @@ class TxnExecution:
 
     def _check_put(self, key: bytes) -> None:
         """Raise Rejection if an earlier operation of this Txn command has already changed `key`.
-        This covers keys deleted by a lease revocation or created by a sequential put.
 
-        Admission checks the keys that the txn names. The keys of a revoked lease or a sequential
-        put are known only now, so every put after such an operation is checked here.
+        Keys that the command names are checked before it enters the log. Two kinds of keys are
+        known only now: those deleted by a lease revocation, and those created by a put that appends
+        the revision to its key. Every put after such an operation is therefore checked here.
         """
         if self._has_unnamed_keys:
             self._operations.check_written(key)

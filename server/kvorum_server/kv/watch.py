@@ -39,7 +39,7 @@ class WatchFilter:
 
 @dataclass(slots=True, eq=False)
 class GroupWatch:
-    """One watch of one connection."""
+    """The state of one client's watch in one Raft group: its connection, key range and progress."""
 
     connection: int
     number: int
@@ -83,9 +83,7 @@ class Subscribers:
 
     @property
     def range_end(self) -> bytes:
-        """The exclusive end of the watched range, or empty for a single key. ``WatchIndex`` uses it
-        to look up watches by key.
-        """
+        """The exclusive end of the watched key range, or empty if a single key is watched."""
         return self.watch_filter.range_end
 
 
@@ -190,8 +188,8 @@ def _join(events: list[bytes]) -> Iterator[bytes]:
 
 
 class GroupWatches:
-    """All watches that this node serves for one consensus group. The ``members`` attribute includes
-    paused watches.
+    """All watches that this node serves for one Raft group. The ``members`` attribute holds them
+    all, including those to which event delivery is paused.
     """
 
     __slots__ = ("_positions", "_queued", "_watch_groups", "members")
@@ -206,11 +204,13 @@ class GroupWatches:
     # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """Register a new watch. It receives no events until ``join`` starts it."""
+        """Register a new watch, initially paused. Call :meth:`join` to start delivering events to
+        it.
+        """
         self.members[watch] = None
 
     def end(self, watch: GroupWatch) -> None:
-        """Remove a watch."""
+        """Stop delivering events to `watch` and unregister it permanently."""
         self.park(watch)
         del self.members[watch]
 
@@ -226,7 +226,9 @@ class GroupWatches:
         watch_group.add(watch)
 
     def park(self, watch: GroupWatch) -> None:
-        """Stop delivering events to a watch until ``join`` resumes it. Idempotent."""
+        """Pause the delivery of events to `watch`, or do nothing if it is already paused. Call
+        :meth:`join` to resume delivery.
+        """
         watch_group = watch.watch_group
         if watch_group is not None:
             watch_group.remove(watch)
@@ -251,7 +253,9 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Stop and return the watches whose next events have been compacted. They cannot resume."""
+        """Pause and return the watches that have fallen too far behind: compaction has deleted
+        events that they have not received. These watches cannot resume.
+        """
         ended: list[GroupWatch] = []
         count = bisect_left(self._positions, (changes.oldest_revision, 0))
         for position in self._positions[:count]:
@@ -284,10 +288,11 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Queue the events from `changes` that the watches in `watch_group` have not received yet.
-        `effort` limits the work of this call: each event that is read or queued reduces it.
+        """Read the event history `changes`, and queue the events that the watches in `watch_group`
+        have not received yet.
 
-        It stops when `effort` has dropped to `reserve`. Return the remaining effort.
+        `effort` is a work allowance that decreases with each event read or queued. Stop when it has
+        dropped to `reserve`, and return the remaining allowance.
         """
         self._remove(watch_group)
         position = changes.next_position
@@ -306,8 +311,9 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the position in the event history at which `watch_group`, a set of watches, would
-        catch up with another set. Return the constant NOWHERE if no set is ahead of it.
+        """Return the event history position of the nearest set of watches that is ahead of
+        `watch_group`. Return the constant ``NOWHERE`` if there is none. Watches at the same
+        position form one set.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE

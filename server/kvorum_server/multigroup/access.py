@@ -80,8 +80,8 @@ class Access:
         self._compiled_version = 0
 
     def tick(self, now: int) -> None:
-        """Record the current time `now`. If this node's replica of the users and roles is up to
-        date, also record `now` as the last time at which that was true.
+        """Record the current time `now`. If this node's copy of the users and roles is up to date,
+        also save `now` as the time at which the copy was last known to be current.
         """
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
@@ -98,7 +98,8 @@ class Access:
 
     @property
     def is_enforced(self) -> bool:
-        """Whether requests must be authorized: auth is enabled, or this node cannot rule that out.
+        """Whether requests must be authorized. This is true if auth is enabled. On a node that
+        requires TLS, it is also true while the node does not know whether auth is enabled.
 
         The node cannot know before its first contact with the catalog leader, or while its catalog
         state is lost.
@@ -206,8 +207,8 @@ class Access:
         return [] if accounts is None or user is None else accounts.roles_of(user)
 
     def name_of(self, number: int) -> str:
-        """Return the name of the user with the id `number`. The result is ``#number`` for a removed
-        user, and empty for 0.
+        """Return the name of the user with the id `number`. For a removed user, return the id in
+        the form ``#7``. For the id 0, which means no user, return an empty string.
         """
         accounts = self._accounts
         return "" if accounts is None or not number else accounts.name_of(number) or f"#{number}"
@@ -269,7 +270,9 @@ class Access:
         return permissions if isinstance(permissions, Permissions) else None
 
     def _compiled_permissions(self, accounts: AccountTable, identity: Identity) -> Permissions:
-        """Return the user's compiled permissions, cached until the accounts change."""
+        """Return the combined permissions of all roles of the user `identity`. The result is cached
+        until a user or role changes.
+        """
         if self._compiled_of is not accounts or self._compiled_version != accounts.version:
             self._compiled_of, self._compiled_version = accounts, accounts.version
             self._compiled.clear()
@@ -309,7 +312,9 @@ class Access:
     def check_watch(
         self, connection: int, identity: Identity | None, created: WatchCreate
     ) -> Error | None:
-        """Return the error if `identity` may not watch the range of `created`, else None."""
+        """Return an error if the user `identity` may not watch the requested key range, or None if
+        the watch is allowed. `created` is the request that creates the watch.
+        """
         if not self.is_enforced:
             return None
         permissions = self.permissions(identity)

@@ -51,8 +51,8 @@ class ClusterView:
 
     @property
     def level(self) -> int:
-        """The cluster's feature level: the version of the replicated formats that this node's
-        leaders use in new log entries.
+        """The cluster's feature level, as far as this node knows. It is the version of the data
+        formats that Raft leaders use in new log entries.
         """
         catalog = self._last_known()
         return INITIAL_LEVEL if catalog is None else catalog.level

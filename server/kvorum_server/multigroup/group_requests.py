@@ -101,8 +101,8 @@ class GroupRequests:
         self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:
-        """Advance by one tick, and expire retry timers and unanswered requests to group leaders.
-        Callers retry on their own.
+        """Advance by one timer tick, and expire retry timers and unanswered requests to Raft group
+        leaders. This method does not resend an expired request; the code that sent it must do so.
         """
         self._ticks += 1
         for number, call in list(self._calls.items()):
@@ -136,8 +136,8 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send requests to other groups on behalf of the leader `replica`. Its state machine needs
-        these requests to complete unfinished transactions.
+        """Send the requests that the leader `replica` needs to complete its unfinished
+        cross-partition transactions. They go to the other Raft groups in those transactions.
 
         They come from ``StateMachine.deferred_requests``. Each response yields a command for the
         local group, which is queued until the log accepts it. A request that is still needed is
@@ -175,7 +175,10 @@ class GroupRequests:
             )
 
     def _leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the node to try first: the presumed leader, or any replica of `group`."""
+        """Return the node to which a command for the Raft group `group` should be sent. Prefer the
+        presumed leader, then another connected node with a replica. Return None if there is
+        neither.
+        """
         leader = self._directory.leader_of(group) or self._leaders.get(group)
         return leader or self._holder(group, self._identity)
 
@@ -237,8 +240,11 @@ class GroupRequests:
     # --- Incoming calls ---
 
     def receive(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Proposed | None:
-        """Handle a command that a peer sent to a group leader (GroupCall), or the response to one
-        (GroupAnswer). Return a command as a Proposed event, and None for a response.
+        """Handle a message from `peer`: either a command for a Raft group's leader (GroupCall) or
+        the response to such a command (GroupAnswer).
+
+        For a command, return a ``Proposed`` event, which the node handles like a client's request.
+        For a response, return None.
         """
         message = envelope.message
         if isinstance(message, GroupAnswer):

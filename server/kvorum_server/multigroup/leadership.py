@@ -11,7 +11,8 @@ from kvorum_server.types import NodeId, ReplicaId
 
 
 def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId, NodeId]:
-    """On the leader: return the replicas that are connected and responsive, including itself.
+    """Return the replicas that the leader `replica` can reach, as a mapping from replica id to node
+    id. These are the leader itself and all connected, responsive replicas.
 
     The connection check detects a crashed process immediately; the response check detects a failed
     machine after a timeout.
@@ -51,7 +52,9 @@ def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | 
 
 
 def leave_full_disk(replica: Replica, connected: Collection[NodeId]) -> None:
-    """Transfer leadership away from this node's full disk, to a voter with free space."""
+    """Transfer the leadership of `replica` to a connected voter that has free disk space. Called
+    when this node's disk is full.
+    """
     status = replica.consensus.status()
     with_space = map(status.configuration.identity_of, status.replicas_with_space)
     hand_over(replica, set(connected).intersection(with_space), None)

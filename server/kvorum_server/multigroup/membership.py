@@ -149,8 +149,8 @@ class MembershipManager:
         return self._next_check_at() - self._ticks if is_settled else 1
 
     def _next_check_at(self) -> int:
-        """Return the tick at which the membership of all groups is next checked. That tick
-        coincides with a heartbeat.
+        """Return the timer tick at which this node next checks the membership of all its Raft
+        groups. Checks are aligned with the ticks at which heartbeats are sent.
         """
         is_idle = self._seen_catalog == self._directory.catalog_index and not any(
             replica.is_leader for replica in self._replicas.by_group.values()
@@ -242,8 +242,9 @@ class MembershipManager:
         return None if leader == self._identity else leader
 
     def _notify_removed(self, replica: Replica, before: Configuration, outbox: Outbox) -> None:
-        """Send a ReplicaRemoved message to each replica that has just been removed from the group
-        of `replica`. `before` is the group's previous configuration.
+        """Send a ReplicaRemoved message to each replica that the latest membership change removed
+        from a Raft group. `replica` is the group's leader, and `before` is the configuration before
+        the change.
 
         A voter would find out by requesting votes, but a learner sends no requests and would wait
         for a leader forever.
@@ -342,7 +343,8 @@ class MembershipManager:
         return not is_member and (is_known or self._is_forgotten(replica))
 
     def _is_forgotten(self, replica: Replica) -> bool:
-        """Return whether `replica` is a learner that the leader has stopped contacting.
+        """Return whether `replica` is a learner that has had no contact with a leader for so long
+        that it was probably removed from its Raft group.
 
         The time limit is ``FORGOTTEN_TIMEOUTS`` election timeouts.
 
@@ -375,15 +377,17 @@ class MembershipManager:
         self.call(Submission(join_member=join), outbox)
 
     def call(self, submission: Submission, outbox: Outbox) -> None:
-        """Send a command to the leader of the catalog (the metadata group)."""
+        """Send the command `submission` to the leader of the Raft group that stores the cluster's
+        metadata. The result is ignored.
+        """
         self._calls.call(CATALOG_GROUP, submission, outbox)
 
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create a replica on this node when a Raft leader first contacts it. Return the new
-        replica. Return None if the message in `envelope` is not an append, a heartbeat or a
-        snapshot chunk, or if this node is not in a cluster yet.
+        """Create and return a replica on this node when a Raft leader first contacts it. Only an
+        append, a heartbeat or a snapshot chunk creates a replica. Return None for any other
+        message, or if this node is not in a cluster yet.
 
         The replica starts as an empty learner. Only this method and the bootstrap record create
         replicas. An existing replica with a lower id is removed first, because a higher id is

@@ -174,9 +174,9 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return the next step of a membership change. The step proposes the Raft configuration
-    `changed` if the group would stay available with it. Otherwise it names the nodes to wait for.
-    `able` holds the ids of the healthy replicas.
+    """Return a membership change step that proposes the Raft configuration `changed`. If the group
+    would become unavailable with that configuration, return a step that names the nodes to wait for
+    instead. `able` holds the ids of the healthy replicas.
 
     The new voters need a quorum of replicas that responded recently and have a state. A voter
     without a state helps to commit, but it may need the state of a voter that is about to leave.

@@ -146,7 +146,9 @@ class ReplicaManager:
             self._recover(recovered)
 
     def moved_to(self, address: str) -> None:
-        """Set this node's advertised address, which the cluster's member list may not have yet."""
+        """Set the address that this node advertises to its peers. The cluster's member list is
+        updated later.
+        """
         self._membership.address = address
 
     # --- Start ---
@@ -185,7 +187,8 @@ class ReplicaManager:
     def turn(
         self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
     ) -> Effects:
-        """Process `events` and return the I/O that the caller must perform.
+        """Process one batch of the node's `events`, such as peer messages, client requests and
+        timer ticks. Return the resulting network and log I/O, which the caller must perform.
 
         `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
         the same time in seconds on a finer clock, and `waited` is how long the first event was
@@ -243,15 +246,15 @@ class ReplicaManager:
 
     @property
     def has_work(self) -> bool:
-        """Whether work is pending, so that the processing step ``turn`` must run again even without
-        new events.
+        """Whether this node has pending work. If so, call :meth:`turn` to process it, even if no
+        new events have arrived.
         """
         return bool(self._active) or self._watches.has_work or self._group_requests.has_work
 
     @property
     def skippable_ticks(self) -> int:
         """The number of upcoming timer ticks that have no work, so that the node may sleep through
-        them. See ``skip_ticks``.
+        them. After sleeping, report the missed ticks with :meth:`skip_ticks`.
         """
         if self.bootstrap is None or self.stopping or self.disk_full or self._active:
             return 0
@@ -303,8 +306,8 @@ class ReplicaManager:
         return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
-        """Add `replica` to the replicas that have pending work. ``turn``, which processes the
-        node's events, visits only those.
+        """Mark `replica` as having pending work, and return it. Only marked replicas are visited
+        when the node processes a batch of events.
         """
         if self._active.get(replica.group) is not replica:
             self._wake(replica)
@@ -433,7 +436,10 @@ class ReplicaManager:
             )
 
     def _auth_obstacle(self) -> str | None:
-        """Return why auth cannot be enabled now, or None."""
+        """Return an error message if auth cannot be enabled now, or None if it can. For example,
+        auth cannot be enabled while a cluster member is unreachable or accepts connections without
+        TLS.
+        """
         members = self.directory.contacts()
         return self._membership.auth_obstacle() or self._plaintext_peers.obstacle(members)
 
@@ -448,8 +454,8 @@ class ReplicaManager:
                 replica.consensus.connection_lost(other)
 
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
-        """Move the pending Raft output of `replicas`, such as messages and log records, to
-        `outbox`.
+        """Collect the pending Raft output of `replicas`, such as messages and log records. Add it
+        to `outbox`, which holds everything that the node will send or write next.
 
         Messages that must wait for a log write are sent immediately if no write is pending.
         """
@@ -589,7 +595,9 @@ class ReplicaManager:
     # --- Read-only access ---
 
     def view(self, group: GroupId) -> GroupView | None:
-        """Return a read-only snapshot of a partition, or None if this node lacks its state."""
+        """Return a read-only snapshot of the key-value partition `group`. Return None if this node
+        has no replica of that partition, or is still rebuilding the replica.
+        """
         replica = self.replicas.get(group)
         if replica is None or group == CATALOG_GROUP or replica.consensus.rebuilding:
             return None
@@ -612,8 +620,8 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether every group with leases has durably stored the time of its lease clock, as it
-        must before the node stops.
+        """Whether every Raft group with leases has durably logged the time at which this node began
+        to stop. Leases expire by the timestamps in the log, so shutdown waits for this.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

@@ -39,7 +39,7 @@ class Operation(NamedTuple):
 
 
 class RestApi:
-    """Serves the REST API on one node. It checks each caller's permissions itself.
+    """Serves the REST API on one node, and checks the client's permissions for each request.
 
     `hosts` returns the host names under which the API may be requested.
     """
@@ -143,7 +143,9 @@ class RestApi:
 
 
 async def _serve(operation: Operation, call: RestCall) -> web.StreamResponse:
-    """Run `operation`. If it fails after it has begun to stream, send an ``error`` event."""
+    """Run the handler of a REST request and return its response. If the handler fails, respond with
+    an HTTP error, or send an ``error`` event if the response is already streaming.
+    """
     try:
         return await operation.serve(call)
     except Interrupted as ending:

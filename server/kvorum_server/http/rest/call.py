@@ -13,7 +13,9 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 @dataclass(frozen=True, slots=True)
 class RestCall:
-    """One authorized request. ``client`` acts as the caller's user, so its permissions apply."""
+    """The context of one authorized REST request. Operations made through the ``client`` attribute
+    run with the permissions of the user who sent the request.
+    """
 
     request: web.Request
     parameters: Parameters

@@ -20,7 +20,8 @@ POSITION: Final = re.compile("([0-9]{1,9}):([1-9][0-9]{0,17}):([0-9]{1,9})")
 
 
 def parse_event_id(text: str) -> dict[int, tuple[int, int]]:
-    """Parse an event ID. Return the revision and the number of its received events by partition.
+    """Parse the ID of a server-sent event, which records how far a watch has progressed. Return a
+    mapping from each partition to (revision, number of events received at that revision).
 
     >>> parse_event_id("1:7:2,2:5:0")
     {1: (7, 2), 2: (5, 0)}
@@ -60,8 +61,10 @@ def encode_existing(items: Iterable[Item]) -> bytes:
 
 
 class EventOutput:
-    """Sends the changes of one watch as server-sent events, each with an ID from which the watch
-    resumes exactly. `group_of` returns the partition of a key.
+    """Sends the changes of one watch as server-sent events. Each event has an ID from which a
+    client can resume without missing or repeating a change.
+
+    `group_of` is a function that returns the partition of a key.
     """
 
     def __init__(self, exchange: RestExchange, group_of: Callable[[bytes], int]) -> None:

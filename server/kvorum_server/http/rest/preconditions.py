@@ -31,7 +31,9 @@ class Tags:
     is_any: bool = False
 
     def matches(self, revision: int) -> bool:
-        """Return whether an existing key that was last written at `revision` matches the header."""
+        """Return whether this ``If-Match`` or ``If-None-Match`` header lists `revision` or is
+        ``*``. `revision` is the last write of an existing key.
+        """
         return self.is_any or revision in self.revisions
 
 
@@ -56,7 +58,9 @@ def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags
 
 
 class Preconditions:
-    """The ``If-Match`` and ``If-None-Match`` headers of a request. False if it has neither."""
+    """The ``If-Match`` and ``If-None-Match`` headers of a request. An instance is falsy if the
+    request has neither header.
+    """
 
     def __init__(self, request: web.Request) -> None:
         self._match = parse_tags(request, "If-Match", accepts_weak=False)
@@ -77,8 +81,10 @@ class Preconditions:
         return self._none_match is None or not self._none_match.matches(revision)
 
     async def write(self, client: AsyncClient, operation: Put | Delete) -> int | None:
-        """Atomically check the headers and apply `operation`. Return the revision of the write, or
-        None if the key to delete does not exist. Raise RestError if a header does not allow it.
+        """Apply the put or delete `operation` if the ``If-Match`` and ``If-None-Match`` conditions
+        hold, and raise RestError otherwise. The check and the write are atomic.
+
+        Return the revision of the write, or None if the key to delete does not exist.
         """
         revision = client.mod_revision(operation.key)
         # Each step is (header, compares, their result that allows the write). Compares are joined

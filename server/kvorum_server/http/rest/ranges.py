@@ -171,8 +171,9 @@ async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item]
 
 
 async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[int, int]) -> None:
-    """Raise Compacted or PermissionDenied if the keys in `wanted` cannot be watched from `starts`,
-    the first revision of each partition.
+    """Check that the watch request `wanted` can start at the revisions in `starts`, one per
+    partition. Raise Compacted if a revision is too old, or PermissionDenied if the user may not
+    read the keys.
 
     An EventSource reconnects forever unless the failure is reported in the HTTP status.
     """
