@@ -70,8 +70,9 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that the leader of this Raft group should send to another group. The callback
-    ``conclude`` turns the response into the next command for this group.
+    """A command that the leader of one Raft group should send to another group. The field
+    ``conclude`` is a callback. It converts the response into the next command for the sender's
+    group.
     """
 
     name: bytes
@@ -88,11 +89,15 @@ class RunningScan(Protocol):
     """A query that reads many rows from an engine snapshot, one bounded batch at a time."""
 
     def advance(self) -> Result | None:
-        """Read the next batch of rows. Return the result if the query is complete, else None."""
+        """Read the next batch of rows for this query. Return the query's result after the last
+        batch, and None before that.
+        """
         ...
 
     def close(self) -> None:
-        """Release the engine snapshot. Idempotent; ``advance`` calls it after the last batch."""
+        """Release the storage snapshot that this query reads. Idempotent. :meth:`advance` calls
+        this method automatically when the query is complete.
+        """
         ...
 
 
@@ -118,8 +123,8 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the positions in `submissions` of the commands that must wait. A command must wait
-        if an earlier, blocked request has priority for one of its keys.
+        """Return the list indexes of the client commands in `submissions` that must wait. A command
+        must wait if an earlier request is already waiting for the same keys and has priority.
 
         The result depends on the leader's memory, so ``apply`` must never use it.
         """
@@ -130,7 +135,7 @@ class StateMachine(Protocol):
         ...
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
-        """Return the keys attached to `lease`."""
+        """Return the keys that are attached to the lease with the id `lease`."""
         ...
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:

@@ -203,12 +203,14 @@ class Configuration:
         )
 
     def encode(self) -> bytes:
-        """Return the payload of a configuration entry."""
+        """Serialize this group membership as the payload of a Raft configuration entry."""
         return self.to_proto().SerializeToString(deterministic=True)
 
     @classmethod
     def decode(cls, payload: bytes) -> "Configuration":
-        """Parse a payload. Raise ``google.protobuf.message.DecodeError`` if it is malformed."""
+        """Return the group membership that is serialized in `payload`. Raise
+        ``google.protobuf.message.DecodeError`` if the payload is malformed.
+        """
         return cls.from_proto(peer_pb2.Configuration.FromString(payload))
 
 
@@ -244,7 +246,8 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """The response to a PreVoteRequest.
+    """The response to a PreVoteRequest. It reports whether the sender would vote for the candidate
+    in a real election.
 
     ``term`` is the requested term if the pre-vote is granted, else the voter's own term.
     """
@@ -282,7 +285,8 @@ class VoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class LogRequest:
-    """Multi-Paxos: a candidate elected in ``term`` requests missing entries from a voter.
+    """A message with which a newly elected candidate fetches the log entries that it lacks from one
+    of its voters. Only Multi-Paxos uses it. ``term`` is the term of the election.
 
     (``last_index``, ``last_term``) is the last position at which the two logs may match.
     """
@@ -294,7 +298,9 @@ class LogRequest:
 
 @dataclass(frozen=True, slots=True)
 class LogResponse:
-    """The response to a LogRequest: the voter's next entries, up to a size limit."""
+    """A voter's response to a LogRequest. It holds the next log entries that the elected candidate
+    lacks, up to a size limit.
+    """
 
     term: int
     previous_index: int
@@ -305,7 +311,9 @@ class LogResponse:
 
 @dataclass(slots=True, unsafe_hash=True)
 class AppendRequest:
-    """AppendEntries of the Raft paper; without entries it is a probe."""
+    """The AppendEntries request of the Raft paper. A request without entries only checks whether
+    the follower's log matches the leader's.
+    """
 
     term: Final[int]
     previous_index: Final[int]

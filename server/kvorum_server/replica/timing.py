@@ -38,7 +38,9 @@ class LogMoments:
         self._durable.append((index, moment))
 
     def committed(self, index: int, moment: float) -> None:
-        """Record that the log is committed up to `index`."""
+        """Record, for latency metrics, that the Raft log was committed up to `index` at the time
+        `moment`.
+        """
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
@@ -50,7 +52,9 @@ class LogMoments:
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
     def forget(self) -> None:
-        """Discard the recorded durability and commit times, after losing leadership."""
+        """Discard the recorded times at which log entries were synced and committed. Call this when
+        the replica loses leadership.
+        """
         self._durable.clear()
         self._committed.clear()
 
@@ -79,7 +83,9 @@ class ServedRequests:
         results: list[bytes],
         moments: Moments,
     ) -> None:
-        """Count the commands of one entry and their errors."""
+        """Add the client commands of one log entry to the request metrics. A command whose result
+        is an error is also counted as failed.
+        """
         if operations.count(operations[0]) == len(operations):  # the usual case
             served = self._served(group, operations[0], submissions[0], moments)
             served.count += len(operations)
@@ -93,7 +99,9 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """Count a completed query. `allowed_at` is the time at which it became ready to run."""
+        """Add a completed read request to the request metrics. `arrived_at` is the time at which
+        the request arrived, and `allowed_at` is the time at which its wait for execution ended.
+        """
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))
         served.count += 1
@@ -114,7 +122,8 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the counts of completed requests, for metrics. There is one record for each
-        combination of Raft group, operation and arrival time, in order of creation.
+        """Return the counts of completed requests, for metrics. Requests are counted together if
+        they have the same Raft group, operation and arrival time. The counts are in order of
+        creation.
         """
         return list(self._of.values())

@@ -54,7 +54,7 @@ class Cursor:
         del self.iterator, self.limited
 
     def check(self) -> None:
-        """Raise EngineDamage if the iterator stopped because of an error.
+        """Raise EngineDamage if this cursor's RocksDB iterator stopped because of an error.
 
         An iterator stops silently on corrupt data, and a truncated scan would make the replica
         diverge. Only the binding's raw iterators expose their status.
@@ -65,8 +65,8 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether RocksDB stopped the iterator ``self.limited`` early because it met too
-        many consecutive deleted keys (tombstones).
+        """Return whether RocksDB stopped this cursor's scan early because of too many consecutive
+        deleted keys (tombstones). Only the iterator in the attribute ``limited`` has such a limit.
         """
         try:
             self.limited.status()
@@ -78,9 +78,10 @@ class Cursor:
 
 
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield the (key, value) rows from the key `start` to the upper bound of `cursor`, in key
-    order. To avoid reading tombstones, skip the deleted key ranges that the callback `present`
-    returns, if any.
+    """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
+
+    The argument `present` is a callback that returns the key ranges known to be deleted, or None.
+    The scan skips these ranges to avoid reading tombstones.
 
     The generator keeps no iterator in a local variable, so that the engine can release them.
     """
@@ -108,7 +109,9 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
 
 
 def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
-    """Yield the rows from the cursor's upper bound down to `start`."""
+    """Yield (key, value) pairs in descending key order. The scan covers the keys from `start`
+    (inclusive) to ``cursor.bound`` (exclusive).
+    """
     end = cursor.bound
     while start < end:
         gaps = present()
@@ -137,7 +140,8 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
 
 
 def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
-    """Return the key just after the last row in [start, end), or `start` if there is none.
+    """Return an exclusive upper bound for the keys stored in [start, end): the largest such key
+    with a zero byte appended. Return `start` if the range has no keys.
 
     The binding's lower bound does not work, so a reverse seek in an empty range would read all
     tombstones before it. A forward seek therefore checks first that the range has a row.
@@ -159,8 +163,8 @@ def _seek_before(iterator: RdictIter, end: bytes) -> None:
 
 
 def walk_shared(cursor: Cursor, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
-    """Yield the rows with keys in [start, end). Other scans may move `cursor` between two rows;
-    this scan then seeks back to where it left off.
+    """Yield the (key, value) pairs in [start, end), using a `cursor` that other scans also use. If
+    another scan moves the cursor, this scan seeks back to its own position before it continues.
     """
     _seek(cursor, end if reverse else start, reverse, past=reverse)
     while cursor.iterator.valid():

@@ -62,7 +62,7 @@ class OpenLog:
     moved_to: Path | None = None
 
     def close(self) -> None:
-        """Close the log and unlock the directory."""
+        """Close the write-ahead log and release the file lock on its directory."""
         self.log.close()
         self.disk.close()
 
@@ -70,8 +70,8 @@ class OpenLog:
 def open_log(
     data: Path, *, segment_bytes: int, new_identity: Callable[[], int], may_join: bool
 ) -> OpenLog:
-    """Open the write-ahead log. If it is corrupt and the node may rejoin its cluster (`may_join`),
-    start an empty log.
+    """Open the write-ahead log in the data directory. If the log is corrupt and `may_join` is true,
+    move the node's data to a quarantine directory and start an empty log.
 
     `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
     place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
@@ -136,7 +136,9 @@ def _quarantine_and_reopen(
 
 
 def _make_private(data: Path) -> None:
-    """Remove group and world access from directories that an operator or an older release made."""
+    """Remove group and world permissions from the directories of the write-ahead log, RocksDB and
+    quarantined files. An operator or an older release may have created them with such permissions.
+    """
     for path in (data / LOG_DIRECTORY, data / STATE_DIRECTORY, *data.glob("quarantine-*")):
         with contextlib.suppress(OSError):  # missing, or a mount point of another owner
             mode = stat.S_IMODE(path.stat().st_mode)
@@ -172,8 +174,9 @@ def _is_log(path: Path) -> bool:
 
 
 def check_owner(data: Path, identity: NodeId) -> None:
-    """Raise IncompleteDirectory if the RocksDB directory in `data` belongs to another node than
-    `identity`, the owner of the write-ahead log.
+    """Raise IncompleteDirectory if the RocksDB files and the write-ahead log belong to different
+    nodes. `data` is the path of the data directory, and `identity` is the node id stored in the
+    log.
     """
     state = data / STATE_DIRECTORY
     owner = _owner(state / IDENTITY_FILE)
@@ -241,8 +244,8 @@ def _write_owner(path: Path, identity: NodeId) -> None:
 
 
 def record_owner(data: Path, identity: NodeId) -> None:
-    """Record which node owns the data directory `data`, by writing the node id `identity` to
-    ``identity.txt`` next to RocksDB's files. Keep the file if it already holds a valid id.
+    """Write the node id `identity` to ``identity.txt`` in RocksDB's directory, to record which node
+    owns the data. Keep the file if it already holds a valid id.
     """
     path = data / STATE_DIRECTORY / IDENTITY_FILE
     if not _owner(path):
@@ -326,7 +329,9 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
 
 
 def _move(data: Path, part: str, target: Path) -> None:
-    """Move the subdirectory `part` of the data directory into the directory `target`."""
+    """Move the directory ``data / part`` (the write-ahead log or the RocksDB files) to
+    ``target / part``.
+    """
     try:
         os.rename(data / part, target / part)
     except OSError as error:
@@ -390,8 +395,8 @@ def _state_quarantine_name(number: int) -> str:
 
 
 def _move_files(state: Path, target: Path) -> Path:
-    """Move all regular files from the directory `state` into the directory `target`, sync both
-    directories, and return `target`.
+    """Move all regular files from RocksDB's directory (the path `state`) into the directory
+    `target`. Sync both directories, and return `target`.
 
     ``damage.txt`` moves last, so that a restart resumes an interrupted move.
     """
@@ -408,8 +413,8 @@ def _move_files(state: Path, target: Path) -> Path:
 
 
 def _place(data: Path) -> Path:
-    """Return the quarantine directory inside the data directory `data` to which corrupt files
-    should be moved.
+    """Return the path of the quarantine directory to which corrupt files should be moved. The path
+    is inside the node's data directory.
 
     That is a new quarantine directory, or the newest one if a crash left it incomplete.
     """

@@ -10,7 +10,9 @@ from typing import Protocol
 
 
 class NoSpaceLeft(OSError):
-    """The disk is full. The caller rejects new work but still serves requests that free space."""
+    """A file operation failed because the disk is full. The node then rejects new work, but still
+    serves requests that free space.
+    """
 
 
 class DiskFile(Protocol):
@@ -50,7 +52,9 @@ class LogDirectory(Protocol):
 
 
 class Disk(Protocol):
-    """A single flat directory. Names contain no slash."""
+    """The interface to the directory that holds the write-ahead log's files. The directory has no
+    subdirectories, so file names contain no slash.
+    """
 
     def create(self, name: str, size: int) -> DiskFile:
         """Create a file of `size` zero bytes, with its blocks allocated.
@@ -73,17 +77,19 @@ class Disk(Protocol):
         ...
 
     def names(self) -> list[str]:
-        """Return all file names, sorted."""
+        """Return the names of all files in this directory, sorted."""
         ...
 
     def sync_directory(self) -> None:
-        """Make created, renamed and removed names durable."""
+        """Sync the directory, so that earlier file creations, renames and removals survive a
+        crash.
+        """
         ...
 
     def free_bytes(self) -> int:
-        """Return the space available for new files."""
+        """Return the number of bytes available for new files in this directory."""
         ...
 
     def total_bytes(self) -> int:
-        """Return the size of the volume."""
+        """Return the size in bytes of the file system that holds this directory."""
         ...

@@ -14,7 +14,7 @@ from itertools import pairwise
 
 @dataclass(frozen=True, slots=True)
 class TableFile:
-    """An SST file with keys from ``first`` to ``last``."""
+    """The level, size and key range of one RocksDB SST file."""
 
     level: int
     size_bytes: int

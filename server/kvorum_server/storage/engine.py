@@ -35,7 +35,7 @@ class EngineSnapshot(Protocol):
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         ...
 
     def scan(
@@ -59,7 +59,7 @@ class Engine(Protocol):
     """
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key`, or None if the key is absent."""
         ...
 
     def scan(
@@ -91,7 +91,9 @@ class Engine(Protocol):
         ...
 
     def stats(self) -> EngineStats:
-        """Return disk use, memory use and write backlog. Cheap enough to call on every tick."""
+        """Return the storage engine's disk use, memory use and backlog of flushes and compactions.
+        This is cheap enough to call on every timer tick.
+        """
         ...
 
     def usable_bytes(self, free_bytes: int) -> int:

@@ -15,7 +15,7 @@ CORRUPTION_SIGNS = ("Corruption", "No such file", "no format number", "was found
 
 
 class StorageError(Exception):
-    """Base class: the node cannot continue with this directory or disk."""
+    """The base class of errors that prevent a node from using its data directory or disk."""
 
 
 class DirectoryInUse(StorageError):
@@ -125,7 +125,9 @@ class DiskFailure(StorageError):
 
 
 class EngineDamage(StorageError):
-    """The engine read corrupt data, or a write or flush failed. Its rows cannot be trusted."""
+    """The storage engine read corrupt data, or failed to write or flush. The stored data can no
+    longer be trusted.
+    """
 
     def __init__(self, action: str, directory: str, reason: str) -> None:
         super().__init__(f"cannot {action} the state in {directory}: {reason}; the node stops")

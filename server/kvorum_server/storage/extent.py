@@ -53,8 +53,9 @@ class Extent:
         return True
 
     def lower(self, boot: int, segment: int) -> None:
-        """Record `segment`, a lower number than before, as the newest write-ahead log file. Call
-        this before deleting the later files, so that startup does not report them as missing.
+        """Lower the recorded number of the newest write-ahead log file to `segment`. Call this
+        before deleting the files with higher numbers, so that startup does not report them as
+        missing.
 
         If the disk is too full for that, remove the extent file instead.
         """

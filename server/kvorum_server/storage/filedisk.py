@@ -71,7 +71,8 @@ class LocalFile:
 
 
 class FileDisk:
-    """A directory, created if necessary and locked until it is closed.
+    """The write-ahead log's directory on the local file system. The directory is created if
+    necessary, and is locked against other processes until this object is closed.
 
     An exclusive ``flock`` on the file ``LOCK`` keeps a second process from overwriting the log. The
     kernel releases the lock when the process exits for any reason.
@@ -145,21 +146,25 @@ class FileDisk:
             )
 
     def sync_directory(self) -> None:
-        """Make created, renamed and removed names durable."""
+        """Sync the directory, so that earlier file creations, renames and removals survive a
+        crash.
+        """
         full_sync(self._directory)
 
     def free_bytes(self) -> int:
-        """Return the space available to an unprivileged process."""
+        """Return the number of bytes that an unprivileged process can still use on this directory's
+        file system.
+        """
         stats = os.fstatvfs(self._directory)
         return stats.f_bavail * stats.f_frsize
 
     def total_bytes(self) -> int:
-        """Return the size of the volume."""
+        """Return the size in bytes of the file system that holds this directory."""
         stats = os.fstatvfs(self._directory)
         return stats.f_blocks * stats.f_frsize
 
     def close(self) -> None:
-        """Release the lock and close the directory."""
+        """Close the directory and release its file lock, so that another process can use it."""
         os.close(self._lock)
         os.close(self._directory)
 
@@ -211,7 +216,7 @@ class ReadOnlyDisk:
         )
 
     def close(self) -> None:
-        """Close all files and release the lock."""
+        """Close all files opened through this object, and release the directory's file lock."""
         for file in self._descriptors:
             file.close()
         if self._lock is not None:
@@ -239,7 +244,10 @@ def make_durably(path: Path) -> None:
 
 
 def _acquire_lock(descriptor: int, directory: Path) -> None:
-    """Lock the file. Raise DirectoryInUse, or DirectoryUnusable if locks are not supported."""
+    """Acquire an exclusive ``flock`` on the lock file of `directory`, without waiting. Raise
+    DirectoryInUse if the file is already locked, or DirectoryUnusable if the file system does not
+    support locks.
+    """
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -252,7 +260,9 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
 
 
 def _allocate(descriptor: int, size: int) -> None:
-    """Allocate `size` zero bytes, by writing them if the platform has no fallocate."""
+    """Preallocate `size` zero bytes in the open file `descriptor`. Use fallocate on Linux, and
+    write the zeros on other platforms.
+    """
     if sys.platform == "linux":
         if size:
             os.posix_fallocate(descriptor, 0, size)

@@ -34,8 +34,9 @@ class Gaps:
         self._ends: list[bytes] = []
 
     def forwards(self, key: bytes) -> bytes:
-        """Return the key at which a forward scan from `key` can resume: the end of the range of
-        deleted keys that contains `key`, or `key` itself if no such range is known.
+        """Return the key to which a forward scan at `key` can jump in order to skip deleted keys.
+        If `key` is in a known range of deleted keys, return the end of that range. Otherwise return
+        `key`.
         """
         index = bisect_right(self._starts, key) - 1
         return max(key, self._ends[index]) if index >= 0 else key
@@ -49,14 +50,15 @@ class Gaps:
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last known range of deleted keys that ends at or before `key`.
-        Return `start` if there is no such range or if it ends before `start`.
+        """Return the end of the last known range of deleted keys that ends at or before `key`. The
+        argument `start` is a lower bound for the result, and is also returned if there is no such
+        range.
         """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
 
     def found(self, start: bytes, end: bytes) -> None:
-        """Record that all keys in [start, end) are deleted, so that later scans can skip them."""
+        """Add [start, end) to the known ranges of deleted keys, so that later scans can skip it."""
         if start >= end:
             return
         first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)

@@ -72,7 +72,9 @@ class ReplicaState:
 
     @classmethod
     def decode(cls, replica: ReplicaId, body: bytes) -> "ReplicaState":
-        """Decode the output of :meth:`encode`. Raise CorruptRecord if it is invalid."""
+        """Return the replica metadata that :meth:`encode` serialized as `body`. Raise CorruptRecord
+        if `body` is invalid.
+        """
         try:
             space, term, vote, commit, *rest = _REPLICA_STATE.unpack_from(body)
         except struct.error as error:
@@ -377,16 +379,18 @@ class LiveEntries:
         self._segments: dict[int, dict[GroupId, tuple[int, int]]] = {}
 
     def begin(self, segment: int) -> None:
-        """Register a new log segment. Entries appended from now on are attributed to it."""
+        """Start tracking the new write-ahead log file with the number `segment`. Log entries
+        appended from now on are recorded as stored in that file.
+        """
         assert segment not in self._segments, f"segment {segment} has begun before"
         self._segments[segment] = {}
 
     def forget(self, segment: int) -> None:
-        """Stop tracking a deleted segment."""
+        """Stop tracking the write-ahead log file with the number `segment`, which was deleted."""
         del self._segments[segment]
 
     def track(self, record: Record, state: LogState) -> None:
-        """Update which log entries each segment holds, after `record` is appended.
+        """Record which Raft entries each write-ahead log file holds after `record` is appended.
 
         `state` is the log state before that record.
         """
@@ -424,7 +428,9 @@ class LiveEntries:
                 ranges[group] = (lowest, first - 1)
 
     def segments(self) -> list[int]:
-        """Return the numbers of the write-ahead log's tracked segment files, oldest first."""
+        """Return the numbers of the write-ahead log's segment files that are in use, oldest
+        first.
+        """
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:

@@ -38,13 +38,15 @@ def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | Non
 
 
 def has_whole_log(replica: RecoveredReplica) -> bool:
-    """Return whether the log has never been truncated."""
+    """Return whether the Raft log of `replica` still starts at index 1, which means that it was
+    never compacted.
+    """
     return replica.log_start[0] == 0
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Prepare `replica` to rebuild its lost state machine data; its log is still intact. The
-    rebuilt rows will be stored under a new key prefix, whose number is `space`.
+    """Prepare `replica` to rebuild its lost state machine data. The replica's log must be intact.
+    The argument `space` is the number of a new storage key prefix for the rebuilt data.
 
     Return the reset replica and the records to append to the write-ahead log.
 

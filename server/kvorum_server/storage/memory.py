@@ -25,7 +25,7 @@ class MemorySnapshot:
         readers.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         assert self in self._readers, "read from a closed snapshot"
         return self._rows.get(key)
 
@@ -69,7 +69,7 @@ class MemoryEngine:
         self._bytes = 0
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key`, or None if the key is absent."""
         return self._rows.get(key)
 
     def scan(
@@ -103,7 +103,7 @@ class MemoryEngine:
         return MemorySnapshot(self._rows, self._keys, self._readers)
 
     def flush(self) -> None:
-        """Do nothing, because the rows are never durable."""
+        """Do nothing, because this storage engine keeps its data only in memory."""
 
     def drop(self, space: int) -> None:
         """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
@@ -117,8 +117,8 @@ class MemoryEngine:
         return sorted({int.from_bytes(key[:SPACE_BYTES], "big") for key in self._keys})
 
     def stats(self) -> EngineStats:
-        """Return statistics in which memory use is the total size of all keys and values. Disk use
-        and write backlog (``pressure``) are always zero.
+        """Return the in-memory storage engine's statistics. Memory use is the total size of all
+        keys and values. Disk use and the compaction backlog are always zero.
         """
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
 

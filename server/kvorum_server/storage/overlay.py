@@ -37,7 +37,9 @@ class Overlay:
         return len(self._rows)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value of a row, or None if it is absent."""
+        """Return the value of `key`, or None if the key is absent. A buffered change takes
+        precedence over the value in the storage engine.
+        """
         # Most lookups miss, and catching KeyError would cost three times as much.
         if key in self._rows:
             return self._rows[key]
@@ -80,9 +82,11 @@ class Overlay:
 def _merge(
     above: list[tuple[bytes, bytes | None]], below: Iterator[tuple[bytes, bytes]], reverse: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Merge two sequences that are sorted in scan order: the stored rows `below` and the buffered
-    changes `above`. A change replaces the stored row with the same key. If the change's value is
-    None, that row is omitted.
+    """Yield the stored (key, value) pairs with the buffered changes applied. A change replaces the
+    pair with the same key, or removes it if the new value is None.
+
+    The argument `below` holds the stored pairs, and `above` holds the changes. Both are sorted in
+    scan order.
     """
     row = next(below, None)
     for key, value in above:

@@ -68,7 +68,9 @@ def checksum_warning(implementation: str = implementation) -> str | None:
 
 
 class RecordKind(enum.IntEnum):
-    """The on-disk number of each record kind. Never renumber. 0 marks the end of a log."""
+    """The type of a write-ahead log record. The values are stored on disk, so never renumber them.
+    The value 0 marks the end of the log.
+    """
 
     NODE_IDENTITY = 1
     BOOTSTRAP = 2
@@ -130,7 +132,7 @@ class EntriesAppended:
 
 @dataclass(slots=True)  # not frozen, for speed: every write creates one
 class HardStateChanged:
-    """The replica's term, vote or commit index changed."""
+    """A write-ahead log record that stores a replica's new term, vote and commit index."""
 
     group: GroupId
     replica: ReplicaId
@@ -275,7 +277,8 @@ _ENTRY_KINDS = {kind.value: kind for kind in EntryKind}
 
 
 def address(record: Record) -> tuple[RecordKind, GroupId, ReplicaId]:
-    """Return the (kind, group, replica) fields that are stored before the body of `record`.
+    """Return the record type, Raft group and replica id of `record`. The write-ahead log stores
+    these fields in the record's header.
 
     >>> address(ReplicaRetired(group=7, replica=3))
     (<RecordKind.REPLICA_RETIRED: 9>, 7, 3)
@@ -319,7 +322,7 @@ def frame_of(record: Record) -> Frame:
 
 
 def encode(record: Record) -> bytes:
-    """Return the body of `record`.
+    """Return the serialized fields of a write-ahead log record, without the record's header.
 
     >>> encode(HardStateChanged(1, 1, HardState(term=2, vote=1, commit=0))).hex(" ", 8)
     '0200000000000000 0100000000000000 0000000000000000'
@@ -368,7 +371,8 @@ def encode_entries(entries: tuple[Entry, ...]) -> bytes:
 
 
 def entry_checksum(entry: Entry) -> int:
-    """Return a CRC-32C of the whole entry, which distinguishes it from others at its index.
+    """Return the CRC-32C of a whole log entry. The checksum distinguishes two different entries
+    that have the same log index.
 
     ``kvorum-server verify --entry`` shows it, and ``recover --skip-entry`` requires it.
 
@@ -381,8 +385,10 @@ def entry_checksum(entry: Entry) -> int:
 
 
 def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
-    """Return the write-ahead log record of the type `kind` that is encoded in `body`. This is the
-    inverse of :func:`address` and :func:`encode`.
+    """Return the write-ahead log record that is serialized in `body`. The other arguments are the
+    fields of the record's header.
+
+    This is the inverse of :func:`address` and :func:`encode`.
 
     Raise CorruptRecord if the body is invalid.
     """

@@ -90,8 +90,8 @@ class Recovered:
 
 @dataclass(slots=True)
 class FoundLog:
-    """A write-ahead log that has been read and repaired at startup. New records are appended to the
-    last of the files ``segments``.
+    """A write-ahead log that has been read and repaired at startup, and is ready for appending. New
+    records go to the last file in the list ``segments``.
     """
 
     state: LogState
@@ -174,7 +174,8 @@ class LogReader:
     suspect: tuple[str, int, str] | None = None
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
-        """Read all segments and return them open, oldest first. No file is changed.
+        """Read all segment files of the write-ahead log without changing them. Return the open
+        files, oldest first.
 
         `advanced` receives the number of segments read and the total. On WalDamage, NewerFormat or
         OSError, all files are closed.
@@ -250,9 +251,11 @@ class LogReader:
         return None
 
     def _follow(self, data: bytes, number: int, first: IntactWrite) -> int:
-        """Replay the records of the write-ahead log segment `number`, and return the offset after
-        its last intact write. `data` is the segment's content, and `first` its already parsed first
-        write.
+        """Replay the records in one write-ahead log file, and return the offset at which its intact
+        data ends.
+
+        `data` is the content of the file, and `number` is its segment number. The argument `first`
+        is the file's first atomic append, which is already parsed.
         """
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)
@@ -310,7 +313,8 @@ def read_back(
     live: LiveEntries,
     state: LogState,
 ) -> dict[GroupId, tuple[Entry, ...]]:
-    """Read the log entries of `groups` from the files `segments`, and return them by group.
+    """Read the Raft log entries of the given groups from the given write-ahead log files. Return
+    the entries by group.
 
     The log is open, and `segments` must hold all of those entries durably.
 
@@ -404,9 +408,10 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Repair the log segment `found` after a crash. `end` is the position at which the intact log
-    ends. Overwrite any partial write after it with zeros, and sync the segment. Return the size of
-    that partial write in bytes.
+    """Repair one write-ahead log file after a crash: overwrite any partial write with zeros, and
+    sync the file. Return the size of the partial write in bytes.
+
+    The argument `found` is the file, and `end` is the position at which the intact log ends.
 
     The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
     an old intact write further on could later appear to follow a new write.

@@ -84,7 +84,8 @@ NEVER = 1_000_000
 
 
 class RocksEngine:
-    """Stores rows on disk. Opens or creates the directory; ``read_only`` leaves it unchanged.
+    """The storage engine that keeps key-value pairs on disk in RocksDB. The constructor opens or
+    creates the database directory. If `read_only` is true, the directory is not modified.
 
     All calls of the binding (rocksdict 0.3.29) except ``flush`` and ``close`` hold the GIL. RocksDB
     handles a backlog by stalling writes, which would block the event loop. Its stall triggers are
@@ -126,7 +127,7 @@ class RocksEngine:
             raise
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key`, or None if the key is absent."""
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
@@ -176,7 +177,9 @@ class RocksEngine:
                 raise _failure("flush", self._directory, error) from error
 
     def drop(self, space: int) -> None:
-        """Delete all rows with the replica key prefix `space`, using one range tombstone."""
+        """Delete all stored data of one replica, using one RocksDB range tombstone. The argument
+        `space` is the number of that replica's key prefix.
+        """
         assert space != RESERVED_SPACE, "the reserved space cannot be dropped"
         start, end = space_prefix(space), space_prefix(space + 1)
         if next(self.scan(start, end), None) is None:
@@ -367,7 +370,7 @@ class RocksSnapshot:
         unpinned.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it is absent."""
+        """Return the value stored under `key` in this snapshot, or None if the key is absent."""
         assert not self._closed, "read from a closed snapshot"
         cursor = self._cursor
         if cursor is None:
@@ -396,8 +399,9 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor) -> None:
-        """Make this snapshot read from `cursor`, a fixed view of the current rows, instead of from
-        the live database. The engine calls this just before its next write.
+        """Make this snapshot read through the RocksDB iterator in `cursor` instead of from the live
+        database. The storage engine calls this before its next write, so that the snapshot does not
+        see that write.
         """
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"
@@ -416,7 +420,9 @@ def _failure(action: str, directory: str, error: Exception) -> Exception:
 
 
 def _open(path: Path, config: Config, read_only: bool) -> Rdict:
-    """Open the database, and convert each kind of failure to its StorageError."""
+    """Open the RocksDB database at `path`. On failure, raise a StorageError that describes the
+    cause.
+    """
     try:
         str(path).encode()
     except UnicodeEncodeError:
@@ -459,7 +465,9 @@ def _options(config: Config) -> Options:
 
 
 def _table_options(config: Config) -> BlockBasedOptions:
-    """Return the options for the layout and reading of table files."""
+    """Return RocksDB's options for SST files, such as the block size, block cache and Bloom
+    filter.
+    """
     table = BlockBasedOptions()
     if config.block_cache_bytes:
         table.set_block_cache(Cache(config.block_cache_bytes))
@@ -479,7 +487,9 @@ def _table_options(config: Config) -> BlockBasedOptions:
 
 
 def _set_memory(options: Options, config: Config) -> None:
-    """Set the memtable options and other memory limits."""
+    """Set the RocksDB options that limit resource use: memtable size, open files and info log size.
+    Also enable the memtable's Bloom filter.
+    """
     options.set_write_buffer_size(config.memtable_bytes)
     # Add a Bloom filter to the memtable: most lookups miss it, and a miss in a long skip list is
     # slow.

@@ -69,7 +69,8 @@ class DamagedRows(StorageError):
 
 
 def table_prefix(space: int, table: Table) -> bytes:
-    """Return the prefix of all row keys in a table.
+    """Return the storage key prefix for one kind of row (`table`) of one replica. The argument
+    `space` is the number of that replica's key prefix.
 
     >>> table_prefix(1, Table.HISTORY)
     b'\\x00\\x00\\x00\\x01\\x02'
@@ -78,12 +79,15 @@ def table_prefix(space: int, table: Table) -> bytes:
 
 
 def table_end(space: int, table: Table) -> bytes:
-    """Return the exclusive upper bound of a table's row keys."""
+    """Return the exclusive upper bound of the storage keys for one kind of row (`table`) of one
+    replica. The argument `space` is the number of that replica's key prefix.
+    """
     return space_prefix(space) + bytes((table + 1,))
 
 
 def escape(key: bytes) -> bytes:
-    """Return an order-preserving, self-terminating encoding of `key`.
+    """Return `key` with its zero bytes escaped and a terminator appended. Escaped keys sort in the
+    same order as the original keys.
 
     A suffix such as a revision cannot be mistaken for part of the key. Plain ``key + revision``
     would interleave the versions of ``b"a\\x00"`` with those of ``b"a"``.
@@ -97,7 +101,7 @@ def escape(key: bytes) -> bytes:
 
 
 def unescape(escaped: bytes) -> bytes:
-    """Reverse :func:`escape`.
+    """Return the original key from the output of :func:`escape`.
 
     >>> unescape(escape(b"a\\x00b"))
     b'a\\x00b'
@@ -107,8 +111,8 @@ def unescape(escaped: bytes) -> bytes:
 
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Convert a client's key range, from `key` to `range_end`, into the range [start, end) of
-    storage keys in `table`. `space` is the number of the replica's key prefix.
+    """Convert a client's key range, from `key` to `range_end`, into a range [start, end) of storage
+    keys. `table` selects the kind of row, and `space` is the number of the replica's key prefix.
 
     The range is empty if start >= end.
 
@@ -143,22 +147,23 @@ class MetaRow:
 
     @staticmethod
     def key(space: int) -> bytes:
-        """Return the storage key of a replica's MetaRow, which is the first of that replica's rows.
-        `space` is the number of the key prefix that all rows of the replica share.
+        """Return the storage key of the row that records how far a replica has applied its log. The
+        argument `space` is the number of that replica's key prefix.
+
+        This key sorts before all other keys of the replica.
         """
         return table_prefix(space, Table.META)
 
     def encode(self) -> bytes:
-        """Return the bytes to store for this row: the version of the row layout (ROWS_FORMAT),
-        followed by the fields.
-        """
+        """Serialize this row for storage: a format version number, followed by the fields."""
         return _META.pack(
             ROWS_FORMAT, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )
 
     @classmethod
     def decode(cls, space: int, row: bytes) -> Self:
-        """Decode the output of :meth:`encode`.
+        """Deserialize `row`, the stored record of how far a replica has applied its log. This is
+        the inverse of :meth:`encode`.
 
         Raise NewerFormat if the format is too new, or DamagedRows if the row is otherwise invalid.
         """

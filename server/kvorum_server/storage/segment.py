@@ -59,7 +59,9 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class IntactWrite:
-    """One atomic append to the log, with valid checksums. ``end`` is the offset after it."""
+    """One atomic append that was read from the write-ahead log and has valid checksums. The field
+    ``end`` is the file offset at which the append ends.
+    """
 
     claim: Position
     frames: list[Frame]
@@ -68,7 +70,7 @@ class IntactWrite:
 
 @dataclass(frozen=True, slots=True)
 class SegmentFile:
-    """An open segment file."""
+    """An open segment, which is one of the numbered files of the write-ahead log."""
 
     number: int
     file: DiskFile
@@ -76,12 +78,12 @@ class SegmentFile:
 
     @property
     def name(self) -> str:
-        """The file name in the log directory."""
+        """The name of this segment's file in the write-ahead log directory."""
         return segment_name(self.number)
 
 
 def segment_name(number: int) -> str:
-    """Return the file name of a segment.
+    """Return the file name of the write-ahead log segment with the given number.
 
     >>> segment_name(3)
     '0000000000000003.wal'
@@ -108,8 +110,9 @@ def encode_prefix(number: int, size_bytes: int, *, version: int = FORMAT) -> byt
 
 
 def check_prefix(data: bytes, number: int) -> None:
-    """Validate the header of a log segment file. `data` is the content of the file. Raise
-    CorruptRecord if the header is invalid, or if it does not match `number` and the file's size.
+    """Validate the header of a write-ahead log file whose content is `data`. Raise CorruptRecord if
+    the header is invalid, or if its segment number or file size differs from `number` or
+    ``len(data)``.
 
     Raise NewerFormat if the segment's format is too new.
     """
@@ -135,8 +138,8 @@ def write_bytes(frames: Sequence[Frame]) -> int:
 
 
 def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> bytes:
-    """Return the bytes that store the records `frames` as one atomic append to the write-ahead log.
-    `at` is the (segment, offset) at which these bytes will be written.
+    """Return the bytes of one atomic append to the write-ahead log. The argument `frames` holds the
+    encoded records, and the argument `at` is the (segment, offset) where the bytes will be written.
 
     `claim` is the position up to which the log has been synced.
     """

@@ -93,8 +93,8 @@ class WriteAheadLog:
     )
 
     def __init__(self, disk: Disk, segment_bytes: int, found: FoundLog) -> None:
-        """Prepare to append to `found`, a write-ahead log that has been read and repaired. Callers
-        use :meth:`open` instead of this constructor.
+        """Initialize the object from a write-ahead log that has already been read and repaired. Use
+        :meth:`open` instead of calling this constructor directly.
         """
         self._disk = disk
         self._segment_bytes = segment_bytes
@@ -118,7 +118,7 @@ class WriteAheadLog:
     def open(
         cls, disk: Disk, *, segment_bytes: int, new_identity: Callable[[], int]
     ) -> tuple["WriteAheadLog", Recovered]:
-        """Open or create the write-ahead log in `disk`. Durably record the new count of node
+        """Open or create the write-ahead log in `disk`. Durably increment the log's counter of node
         starts.
 
         Raise WalDamage, NewerFormat, DiskFailure, or NoSpaceLeft if the disk is too full to start.
@@ -158,12 +158,14 @@ class WriteAheadLog:
 
     @property
     def durable_end(self) -> Position:
-        """The position before which all data survives a crash."""
+        """The position up to which the write-ahead log is synced. Data before it survives a
+        crash.
+        """
         return self._durable
 
     @property
     def has_unsynced(self) -> bool:
-        """Whether there are writes that have not been synced."""
+        """Whether the write-ahead log has appended data that is not yet synced to disk."""
         return self._durable != self._end
 
     @property
@@ -180,7 +182,7 @@ class WriteAheadLog:
 
     @property
     def segment_names(self) -> tuple[str, ...]:
-        """The names of the segments that contain data, oldest first."""
+        """The names of the write-ahead log files that contain data, oldest first."""
         return tuple(held.name for held in self._segments)
 
     def append(self, records: Sequence[Record]) -> None:
@@ -206,8 +208,9 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a marker to the write-ahead log that records how far the log has been synced. The
-        marker, called a claim, is a write header without records.
+        """Append a marker to the write-ahead log that records how far the log has been synced.
+
+        The marker is the header of an append that has no records. It is called a claim.
 
         Without it, recovery could not distinguish corruption of the last write before an idle
         period from an interrupted write.
@@ -266,7 +269,9 @@ class WriteAheadLog:
             held.file.close()
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the log's bookkeeping is inconsistent."""
+        """Raise AssertionError if the write-ahead log's in-memory positions, file list or byte
+        counts are inconsistent.
+        """
         self._state.check_invariants()
         assert self._claim <= self._durable, f"claim {self._claim} of {self._durable}"
         assert self._durable <= self._end, f"durable {self._durable} beyond {self._end}"
@@ -285,7 +290,7 @@ class WriteAheadLog:
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
-        """Assert that the log is not syncing, failed or closed.
+        """Raise AssertionError if the write-ahead log is being synced, has failed or is closed.
 
         Any failed write or sync is fatal, even for lack of space in preallocated blocks. The
         contents of the disk are then unknown, and a retried sync can succeed without writing
@@ -295,7 +300,7 @@ class WriteAheadLog:
         assert not self._failed, "the log is used after a failure or close"
 
     def _write(self, data: bytes) -> None:
-        """Write `data` at the end of the current segment, which must have space for it."""
+        """Append `data` to the current write-ahead log file, which must have enough space left."""
         current = self._segments[-1]
         number, offset = self._end
         assert offset + len(data) <= current.size_bytes, "a write across the end of a segment"
@@ -310,7 +315,8 @@ class WriteAheadLog:
             self._unsynced.append(current)
 
     def _ensure_space(self, size: int) -> None:
-        """Switch to the next segment if `size` more bytes do not fit in the current one.
+        """Switch to the next write-ahead log file if `size` more bytes do not fit in the current
+        one.
 
         If NoSpaceLeft is raised, the log is unchanged.
         """
@@ -351,7 +357,8 @@ class WriteAheadLog:
             ) from error
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
-        """Create a zero-filled segment whose name and blocks are durable before it is used.
+        """Create and return a zero-filled write-ahead log file with the segment number `number`.
+        The file and its directory entry are synced before it is used.
 
         Segments are created in order, so their numbers have no gaps. After a crash, each byte past
         the last completed sync is either as written or still zero.
@@ -408,7 +415,9 @@ class WriteAheadLog:
             raise DiskFailure("cannot write the write-ahead log", str(error)) from error
 
     def _allocate_spares(self) -> None:
-        """Preallocate empty log files until SPARE_SEGMENTS of them exist or the disk is full."""
+        """Preallocate empty write-ahead log files for later use. Stop when ``SPARE_SEGMENTS``
+        unused files exist or the disk is full.
+        """
         while len(self._spares) < SPARE_SEGMENTS:
             number = self._segments[-1].number + len(self._spares) + 1
             try:
@@ -476,7 +485,9 @@ class WriteAheadLog:
 
 
 def _create_log(disk: Disk, segment_bytes: int, identity: int) -> FoundLog:
-    """Create the first segment of a new log."""
+    """Create a new write-ahead log for the node with the id `identity`, by writing its first
+    segment file.
+    """
     assert identity > 0, "an identity is a positive number"
     state = LogState(identity, boot=1)
     start = encode_write(Position(1, PREFIX_BYTES), Position(1, 0), start_frames(0, state))

@@ -98,7 +98,9 @@ Authorize: TypeAlias = Callable[[str, RemoteCaller], Error | None]
 
 
 def status_of(error: Error) -> Status:
-    """Return the gRPC status code for a rejected call."""
+    """Return the gRPC status code for `error`, the reason why a call failed authentication or
+    authorization.
+    """
     known = {
         PERMISSION_DENIED: Status.PERMISSION_DENIED,
         UNAUTHENTICATED: Status.UNAUTHENTICATED,

@@ -64,11 +64,11 @@ class Connection:
         self._entry.drop = transport.abort
 
     def drop(self) -> None:
-        """Abort the connection, with all its calls."""
+        """Close this incoming connection immediately, which ends all calls on it."""
         self._entry.drop()
 
     def close_if_revoked(self) -> None:
-        """Abort the connection, with all its calls, if its certificate is revoked."""
+        """Abort the connection and all its calls if the client's TLS certificate is revoked."""
         if self._tls_policy.is_revoked(self.caller.names.serial):
             self.drop()
 
@@ -90,7 +90,9 @@ class Connection:
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
     def allow(self, seconds: float) -> None:
-        """Close the connection unless its first request arrives within `seconds`."""
+        """Start a timer that closes the connection if the client's first request does not arrive
+        within `seconds`.
+        """
         self.cancel_timeout()
         if not self._is_settled:
             loop = asyncio.get_running_loop()
@@ -110,7 +112,8 @@ class Connection:
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
-        """Record that the server has accepted a call of `method` on this connection. Idempotent.
+        """Cancel the connection's timeout for a first request, because the server has accepted a
+        call of `method`. Idempotent.
 
         The connection stops counting as unauthenticated, unless `method` is open to all callers.
         """
@@ -130,7 +133,9 @@ class Connection:
             self.cancel_timeout()
 
     def ended(self) -> None:
-        """Record that the connection is closed. Idempotent."""
+        """Stop tracking this connection, which has closed, and remove it from the node's connection
+        limits. Idempotent.
+        """
         self._settle()
         self._unauthenticated.leave(self._entry)
         self._on_end(self)
@@ -161,7 +166,9 @@ class FollowedProtocol(asyncio.Protocol):
             self._protocol.data_received(first)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Notify the ``Connection`` and the wrapped protocol."""
+        """Report the lost connection to the ``Connection`` object that tracks the client, and then
+        to the wrapped asyncio protocol.
+        """
         self.connection.ended()
         if self._has_started:
             self._protocol.connection_lost(error)

@@ -17,13 +17,14 @@ class Transport(Protocol):
     """
 
     def read(self) -> Awaitable[object]:
-        """Wait for the next message on the stream, and return it as bytes. A result that is not
-        bytes means that the peer has finished sending.
+        """Wait for the next message on the stream, and return it as bytes. Once the peer has
+        finished sending, return an end-of-stream marker instead, which can be any object other than
+        bytes.
         """
         ...
 
     def write(self, frame: bytes, /) -> Awaitable[None]:
-        """Send a frame."""
+        """Send `frame`, one serialized message, to the other end of the stream."""
         ...
 
 

@@ -15,7 +15,9 @@ Item = TypeVar("Item")
 
 
 class QueuedStream(ABC, Generic[Item]):
-    """A stream with a queue of outgoing items."""
+    """The base class of a bidirectional stream that queues its outgoing messages until they can be
+    written to the connection.
+    """
 
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
@@ -34,15 +36,17 @@ class QueuedStream(ABC, Generic[Item]):
     # --- Outgoing queue ---
 
     def put(self, item: Item, size: int) -> None:
-        """Queue an item of about `size` bytes, or drop it if the stream is closed."""
+        """Add `item`, an outgoing message of about `size` bytes, to the stream's send queue.
+        Discard the message if the stream is closed.
+        """
         if not self.is_closed:
             self._items.append(item)
             self.waiting_bytes += size
             self.wake()
 
     def request_write(self) -> None:
-        """Wake the task that writes this stream's output, so that it calls :meth:`frames` even if
-        the queue is empty.
+        """Wake the stream's writer task even if the send queue is empty. The task then calls
+        :meth:`frames` to get the data to send.
         """
         if not self.is_closed:
             self._is_write_requested = True
@@ -61,7 +65,7 @@ class QueuedStream(ABC, Generic[Item]):
         return bool(self._items) or self._is_write_requested
 
     def take(self) -> list[Item]:
-        """Return and clear the queued items."""
+        """Remove all outgoing messages from the stream's send queue, and return them."""
         items, self._items = self._items, []
         self.waiting_bytes = 0
         self._is_write_requested = False
@@ -76,12 +80,14 @@ class QueuedStream(ABC, Generic[Item]):
         """
 
     def receive_end(self) -> None:
-        """Handle a half-close by the peer."""
+        """Close the stream, because the peer has finished sending (a half-close)."""
         self.close()
 
     @abstractmethod
     def frames(self) -> Iterable[bytes]:
-        """Empty the queue and return the frames to write, possibly as a lazy iterator."""
+        """Empty the stream's send queue, and return its contents as serialized messages. The result
+        may be a lazy iterator.
+        """
 
     def written(self) -> None:
         """Do nothing. Subclasses override this to react after queued frames have been written."""

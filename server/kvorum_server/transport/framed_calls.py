@@ -39,7 +39,9 @@ class FramedCall:
         self.round_trip_seconds = stream.round_trip_seconds
 
     async def write(self, frame: bytes, /) -> None:
-        """Send `frame` to the caller, and wait if too many bytes are still unsent."""
+        """Send the response message `frame` to the client. Wait if the connection's write buffer is
+        full.
+        """
         self._answer()
         await self._stream.write(frame)
 

@@ -52,14 +52,14 @@ class PortInUse(StorageError):
 
 
 class End(Protocol):
-    """The server's end of an open connection, whatever its protocol. The listener keeps it in order
-    to close it at shutdown.
+    """The interface through which the listener closes an open connection at shutdown, whichever
+    protocol the connection uses.
     """
 
     lost: "asyncio.Future[None]"
 
     async def close(self) -> None:
-        """Abort the connection and wait until it is closed."""
+        """Close this incoming connection immediately, and wait until it is closed."""
         ...
 
 
@@ -143,8 +143,8 @@ class Listener:
             connection.close_if_revoked()
 
     def keep(self, end: End) -> None:
-        """Remember the open connection `end`, so that :meth:`close` closes it at shutdown. It is
-        forgotten when it disconnects.
+        """Register an open connection, so that :meth:`close` closes it at shutdown. The
+        registration is removed when the connection closes.
         """
         self._ends.add(end)
         end.lost.add_done_callback(lambda _: self._ends.discard(end))

@@ -101,8 +101,10 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
 
 def _names_as_seen(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
-    """Return the names in this node's TLS certificate, as other nodes see them. They are read from
-    an in-memory handshake between the client context `dialling` and the server context `dialled`.
+    """Return the names in this node's TLS certificate, as other nodes see them. The names are read
+    from an in-memory TLS handshake of the node with itself.
+
+    `dialling` is the client's SSL context, and `dialled` is the server's.
 
     Raise SSLError if the handshake fails.
     """

@@ -100,7 +100,9 @@ class ProtocolDetector(asyncio.Protocol):
         self._connection.reached(self._transport)
 
     def data_received(self, data: bytes) -> None:
-        """Buffer `data`, and route the connection once its protocol is known."""
+        """Buffer the received bytes until they show which protocol the client uses. Then pass the
+        connection to the server for that protocol.
+        """
         first = self._first
         first += data
         if self._opening is None:
@@ -160,11 +162,11 @@ class ProtocolDetector(asyncio.Protocol):
             self.lost.set_result(None)
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Handle a disconnect before the protocol was detected."""
+        """Stop tracking the connection, because it closed before its protocol was detected."""
         self._connection.ended()
         self._detach()
 
     async def close(self) -> None:
-        """Abort the connection and wait until it is closed."""
+        """Abort this connection, whose protocol is not yet known, and wait until it is closed."""
         self._transport.abort()
         await asyncio.shield(self.lost)

@@ -25,7 +25,7 @@ class RemoteCaller:
 
     @property
     def host(self) -> str:
-        """The IP address, without port and IPv6 zone."""
+        """The client's IP address, without the port and the IPv6 zone."""
         host, _ = split_address(self.address)
         return host.partition("%")[0]
 
@@ -40,7 +40,8 @@ class RemoteCaller:
 
 
 def token_in(credentials: str) -> str:
-    """Return the token in an ``Authorization`` header, or an empty string for another scheme.
+    """Return the token in `credentials`, the value of an ``Authorization`` header. Return an empty
+    string if the header names a scheme other than ``Bearer``.
 
     >>> token_in("Bearer abc"), token_in("abc"), token_in("Basic abc")
     ('abc', 'abc', '')

@@ -99,8 +99,8 @@ async def drive(
     transport: Transport,
     over: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
-    """Run two tasks until `stream` ends: one reads frames from `transport`, and one writes frames
-    to it. Return the exceptions that these tasks raised.
+    """Exchange messages between `stream` and `transport` until the stream ends. One task reads from
+    the transport, and another writes to it. Return the exceptions that these tasks raised.
 
     `over` is called before any cleanup is awaited, because the handler of an accepted stream is
     cancelled when the stream breaks. No frame is received after that call.

@@ -25,8 +25,8 @@ class PlainHosts:
         self._reported: set[str] = set()
 
     def add(self, host: str) -> None:
-        """Pass `host`, which connected without TLS, to the ``report`` callback, unless it was
-        already reported.
+        """Report that `host` connected without TLS, by calling the callback given to the
+        constructor. Do nothing if the host was already reported.
         """
         if host not in self._reported:
             if len(self._reported) >= HOSTS_REPORTED_MAX:
@@ -81,8 +81,8 @@ class TlsPolicy:
         return None
 
     def served(self, caller: RemoteCaller) -> None:
-        """Log the host of `caller` if its accepted call was plaintext although this node has TLS
-        configured.
+        """Log the client's host if the client made a plaintext call although this node has TLS
+        configured. Call this after accepting a call from `caller`.
         """
         if self.is_enabled and not caller.is_encrypted and self.plain_hosts is not None:
             self.plain_hosts.add(caller.host)

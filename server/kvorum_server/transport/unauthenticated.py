@@ -33,8 +33,9 @@ class UnauthenticatedConnection:
 
 
 class UnauthenticatedConnections:
-    """Limits the number, memory and file descriptors of incoming connections. When a limit is
-    exceeded, a method returns the unauthenticated connections to close.
+    """Limits the number, memory and file descriptors of incoming connections. :meth:`enter` and
+    :meth:`buffer` return the unauthenticated connections that must be closed to stay within the
+    limits.
 
     An evicted connection is no longer tracked, and the caller must close it.
     """
@@ -101,7 +102,9 @@ class UnauthenticatedConnections:
             connection.buffered_bytes = 0
 
     def leave(self, connection: UnauthenticatedConnection) -> None:
-        """Remove a closed connection. Idempotent."""
+        """Stop counting `connection`, which has closed, against the limits on connections, memory
+        and file descriptors. Idempotent.
+        """
         self.settle(connection)
         self.files -= connection.files
         self._settled_files -= connection.files
@@ -133,7 +136,8 @@ def _buffered_bytes(group: dict[UnauthenticatedConnection, None]) -> int:
 
 
 def files_for_connections(open_files_max: int) -> int:
-    """Return the share of the process's file descriptor limit that connections may use.
+    """Return how many file descriptors connections may use, if the process may open
+    `open_files_max` files in total.
 
     >>> files_for_connections(1024), files_for_connections(100)
     (624, 50)

@@ -107,9 +107,9 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Recompute ``limit``, the maximum of unsent reply bytes on all HTTP/2 connections
-        together. `frame_bytes` is the number of unsent bytes on connections that use kvorum's own
-        frame protocol. The higher it is, the lower the limit.
+        """Recompute the limit on unsent reply bytes that all HTTP/2 connections share.
+        `frame_bytes` is the number of unsent bytes on connections that use kvorum's own frame
+        protocol. These bytes reduce the limit.
         """
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 
@@ -128,7 +128,8 @@ class ReplyBudget:
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:
-        """Return whether the node has enough memory to queue a reply larger than SMALL_REPLY_BYTES.
+        """Return whether the node has enough memory to queue a large reply (above
+        ``SMALL_REPLY_BYTES``, 16 KiB).
 
         A reserve is kept for connections without a backlog, so slow clients do not delay others.
         """

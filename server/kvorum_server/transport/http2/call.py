@@ -42,7 +42,7 @@ class CallHandler(Protocol):
     """
 
     def received(self, message: bytes) -> None:
-        """Handle a request message."""
+        """Handle `message`, one complete request message that the client sent on this call."""
         ...
 
     def half_closed(self) -> None:
@@ -145,7 +145,9 @@ class Call:
         self._is_paused = True
 
     def resume_reading(self) -> None:
-        """Undo :meth:`pause_reading`."""
+        """Resume passing request messages to the call's handler and replenishing the HTTP/2 flow
+        control window. This undoes :meth:`pause_reading`.
+        """
         self._is_paused, self.received_at = False, self._context.now
         if self._unacknowledged_bytes:
             self._acknowledge(self._unacknowledged_bytes)
@@ -261,7 +263,9 @@ class Call:
         return outbox.admits(size) or (size <= SMALL_REPLY_BYTES and outbox.has_headroom())
 
     def can_send(self, size: int) -> bool:
-        """Return whether the call has capacity for a streamed message of `size` bytes."""
+        """Return whether the limits on unsent data allow this call to queue a response message of
+        `size` bytes.
+        """
         return self._context.outbox.has_capacity(self.stream_id, size)
 
     def wait_for_capacity(self, size: int) -> None:
@@ -272,7 +276,9 @@ class Call:
             self._context.outbox.wait(self.stream_id, size)
 
     def respond(self, message: bytes) -> None:
-        """Send the only response message and finish the call with OK."""
+        """Send `message` as the response of a unary gRPC call, and finish the call with the status
+        OK.
+        """
         if self.is_over:
             return
         engine, stream_id = self._context.engine, self.stream_id
@@ -285,7 +291,7 @@ class Call:
             return
 
     def send(self, message: bytes, suffix: bytes = b"") -> None:
-        """Send `message` followed by `suffix` as one streamed message.
+        """Send one gRPC message on the response stream. Its content is ``message + suffix``.
 
         A large `message` is not copied, so calls that send the same object share its memory.
         """
@@ -311,7 +317,9 @@ class Call:
             return
 
     def send_body(self, data: bytes) -> None:
-        """Send a part of the response body."""
+        """Queue `data` as the next part of this call's HTTP/2 response body. Do nothing if the call
+        has ended.
+        """
         if self.is_over or not data:
             return
         self._context.outbox.added(len(data))
@@ -359,7 +367,9 @@ class Call:
             handler.cancelled()
 
     def reset(self, error_code: int) -> None:
-        """Send RST_STREAM, which discards the queued messages, and cancel the handler."""
+        """Reset this call's HTTP/2 stream (RST_STREAM) and cancel the call's handler. Unsent
+        response messages are discarded.
+        """
         self._context.outbox.added(0)
         try:
             self._context.engine.reset_stream(self.stream_id, error_code)
@@ -369,8 +379,8 @@ class Call:
             self._cancel()
 
     def closed(self) -> None:
-        """Record that this call's HTTP/2 stream or connection has closed. Cancel the handler if the
-        call has not finished.
+        """Clean up after the call's HTTP/2 stream or connection has closed. If the call was still
+        running, cancel its handler.
         """
         if not self.is_over:
             self._cancel()

@@ -272,7 +272,8 @@ class Http2Connection:
     # --- Shutdown ---
 
     def begin_shutdown(self) -> None:
-        """Ask the client to start no more calls. Those that are already in flight are served.
+        """Start a graceful shutdown: send an HTTP/2 GOAWAY that asks the client to start no more
+        calls. Calls that are already in flight are still served.
 
         The client acknowledges the ping after it has seen the first GOAWAY, so every call that it
         started has arrived by then.
@@ -282,7 +283,9 @@ class Http2Connection:
             self._queue(self._engine.send_shutdown_notice)
 
     def stop_accepting_calls(self) -> None:
-        """Send the final GOAWAY. The client may safely retry any later call on another node."""
+        """Send the final HTTP/2 GOAWAY of a graceful shutdown. The node does not serve calls that
+        arrive afterwards, so the client may safely retry them on another node.
+        """
         if not (self.is_closed or self._has_sent_goaway):
             self._has_sent_goaway = True
             self._queue(self._engine.send_goaway)

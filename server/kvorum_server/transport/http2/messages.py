@@ -32,7 +32,9 @@ TIMEOUT_DIGITS_MAX: Final = 18
 
 
 class BadRequest(Exception):
-    """A request violates the gRPC protocol or a limit. The call ends with this status."""
+    """A request violates the gRPC protocol or a limit. The attribute ``status`` is the gRPC status
+    code with which the call ends.
+    """
 
     def __init__(self, status: Status, message: str, code: str = "MALFORMED") -> None:
         super().__init__(message)
@@ -49,7 +51,9 @@ def overloaded(resource: str) -> BadRequest:
 
 
 def too_large() -> BadRequest:
-    """Return the error for a message above MESSAGE_BYTES_MAX."""
+    """Return the error for a gRPC request message that exceeds the size limit
+    (``MESSAGE_BYTES_MAX``).
+    """
     message = f"the request message is larger than {MESSAGE_BYTES_MAX} bytes; send less data"
     return BadRequest(Status.RESOURCE_EXHAUSTED, message, "LIMIT_EXCEEDED")
 
@@ -68,7 +72,7 @@ def parse_timeout(value: bytes) -> float:
 
 
 def trailers_for(status: Status, message: str, metadata: Metadata) -> Headers:
-    """Return the trailers that end a call.
+    """Return the HTTP/2 trailers that end a gRPC call with the given status, message and metadata.
 
     >>> trailers_for(Status.NOT_FOUND, "no café", ())
     [(b'grpc-status', b'5'), (b'grpc-message', b'no caf%C3%A9')]

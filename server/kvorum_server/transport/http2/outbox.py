@@ -79,7 +79,9 @@ class Outbox:
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)
 
     def has_capacity(self, stream_id: int, size: int) -> bool:
-        """Return whether a stream may queue a message of `size` bytes."""
+        """Return whether the HTTP/2 stream `stream_id` may queue a message of `size` bytes. The
+        node, the connection and the stream must each be within their limit on unsent data.
+        """
         return self.admits(size) and self._engine.queued_body_size(stream_id) <= STREAM_BYTES_MAX
 
     def wait(self, stream_id: int, size: int) -> None:
@@ -129,7 +131,9 @@ class Outbox:
             self._stalled_bytes -= released
 
     def windows_changed(self) -> None:
-        """Record that a SETTINGS frame may have enlarged the window of every stream."""
+        """Let the streams that flow control has blocked try to send again. Call this after an
+        HTTP/2 SETTINGS frame, which may have enlarged their flow control windows.
+        """
         self._waiting.update(self._blocked)
         self._blocked.clear()
 

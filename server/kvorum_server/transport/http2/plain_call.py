@@ -55,7 +55,9 @@ def response_headers(head: bytes) -> Headers:
 
 
 class PlainQueue:
-    """Queues non-gRPC requests for the HTTP/1.1 server, and runs at most RUNNING_MAX at a time."""
+    """Passes non-gRPC HTTP/2 requests to the HTTP/1.1 server. At most ``RUNNING_MAX`` requests run
+    concurrently, and the others wait in a queue.
+    """
 
     def __init__(self, http: Callable[[], asyncio.Protocol]) -> None:
         self._http = http
@@ -149,7 +151,9 @@ class PlainCall(asyncio.Transport):
         """Do nothing. This is never called, because only streaming requests report a half-close."""
 
     def writable(self) -> None:
-        """Let the HTTP/1.1 server continue a response that was paused."""
+        """Let the HTTP/1.1 server resume writing its response, because the HTTP/2 stream can accept
+        more data again.
+        """
         if self._is_paused and self._protocol is not None:
             self._is_paused = False
             self._protocol.resume_writing()

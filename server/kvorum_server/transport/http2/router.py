@@ -63,7 +63,9 @@ class Rejection:
         self._ending = (status_of(error), error.message) if ending is None else ending
 
     def received(self, message: bytes) -> None:
-        """Ignore the request `message`, and end the rejected call with its error."""
+        """Discard the request `message`, because this call was rejected. End the call with the
+        error that explains the rejection.
+        """
         self.half_closed()
 
     def half_closed(self) -> None:
@@ -99,8 +101,8 @@ class Router:
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:
-        """Discard the cached authorizations if `version`, which identifies the current state of the
-        users and their permissions, differs from that of the last call.
+        """Discard the cached authorization decisions if users or permissions have changed. A change
+        is detected by comparing `version` with the value previously passed to this method.
         """
         if version != self._accounts_version:
             self._accounts_version = version
@@ -140,9 +142,8 @@ class Router:
         call.account()
 
     def _admit(self, call: Call, key: tuple[bytes, bytes]) -> Authorization | None:
-        """Check that the client may make `call`. `key` holds the call's path and credentials.
-        Return an ``Authorization`` if the call is allowed. Otherwise reject the call and return
-        None.
+        """Return an ``Authorization`` if the client is allowed to make `call`. Otherwise reject the
+        call and return None. The argument `key` is the pair (request path, credentials).
         """
         path, credentials = key[0].decode("latin-1"), key[1].decode("latin-1")
         method = self._methods.get(key[0])

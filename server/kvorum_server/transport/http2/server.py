@@ -116,7 +116,9 @@ class Http2Server:
         return all(protocol.http2.is_drained for protocol in self._protocols)
 
     async def wait_closed(self, seconds: float) -> None:
-        """Give the clients `seconds` to receive their last responses and disconnect."""
+        """Wait until all HTTP/2 connections are closed, but at most `seconds`. This gives clients
+        time to receive their last responses.
+        """
         if self._protocols:
             await asyncio.wait([protocol.lost for protocol in self._protocols], timeout=seconds)
 
@@ -153,7 +155,7 @@ class Http2Protocol(asyncio.Protocol):
         )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport."""
+        """Store the new connection's asyncio transport, and limit the size of its write buffer."""
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES_MAX)
 
@@ -226,7 +228,9 @@ class Http2Protocol(asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Cancel all calls."""
+        """Cancel all calls on this HTTP/2 connection, which has closed, and remove the connection
+        from the server.
+        """
         if self._linger is not None:
             self._linger.cancel()
         self.http2.lost()
@@ -235,6 +239,8 @@ class Http2Protocol(asyncio.Protocol):
             self.lost.set_result(None)
 
     async def close(self) -> None:
-        """Abort the connection and wait until it is closed."""
+        """Close this HTTP/2 connection without sending buffered data, and wait until it is
+        closed.
+        """
         self.abort()
         await asyncio.shield(self.lost)

@@ -24,7 +24,9 @@ class Tasks:
         self._running: set[asyncio.Task[None]] = set()
 
     def start(self, call: Call, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
-        """Run the coroutine `work` in a new task. If it raises, fail `call`."""
+        """Run the coroutine `work`, which serves `call`, in a new task, and return the task. If the
+        coroutine raises an exception, log it and end the call with the gRPC status UNKNOWN.
+        """
         task = asyncio.get_running_loop().create_task(work)
         self._running.add(task)
 
@@ -106,13 +108,15 @@ class TaskCall:
             self.call.resume_reading()
 
     async def write(self, message: bytes, /) -> None:
-        """Send a message, and wait until the call has capacity for another."""
+        """Send the response `message`. Then wait until the limits on unsent data allow another
+        message.
+        """
         self.post(message)
         await self.wait_for_capacity(0)
 
     def post(self, message: bytes, /) -> None:
-        """Send the response `message` without waiting for send capacity. Raise StreamBroken if the
-        call has ended.
+        """Queue the response `message` immediately, even if the limits on unsent data are exceeded.
+        Raise StreamBroken if the call has ended.
         """
         if self.call.is_over:
             raise StreamBroken("cannot send the response: the stream is closed")
@@ -128,7 +132,9 @@ class TaskCall:
         return self.call.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
-        """Wait until a message of `size` bytes may be sent."""
+        """Wait until the limits on unsent data allow this call to queue a response message of
+        `size` bytes.
+        """
         while not self.call.can_send(size):
             self._writer = asyncio.get_running_loop().create_future()
             self.call.wait_for_capacity(size)
