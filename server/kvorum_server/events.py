@@ -216,7 +216,9 @@ class Reply:
 
 
 class Watched:
-    """The events, progress notifications and errors to send to one connection's watches."""
+    """Watch output for one client connection: events, progress notifications and errors that the
+    node must send.
+    """
 
     def __init__(
         self,

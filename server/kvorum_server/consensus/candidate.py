@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """Counts the responses to the pre-vote and then, in the next term, to the vote (5.2)."""
+    """The role of a replica during an election. It counts the responses to its pre-vote, and then
+    the votes in the next term (Raft paper, section 5.2).
+    """
 
     __slots__ = ("connection_lost", "core", "is_pre_vote", "next_term", "tally", "votes")
 
@@ -51,7 +53,11 @@ class Candidate:
         return True
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a message of the current term, or a pre-vote granted for the next term."""
+        """Count a vote or pre-vote response from the replica `source`. If `message` is an append
+        request or a heartbeat instead, become a follower of its sender.
+
+        The message must be of the current term, or a pre-vote granted for the next term.
+        """
         core = self.core
         match message:
             case PreVoteResponse() if self.is_pre_vote:

@@ -172,7 +172,9 @@ class ConsensusCore:
 
     @property
     def times_out_at(self) -> int:
-        """The tick at which the election timeout expires, unless a leader's message resets it."""
+        """The timer tick at which the election timeout expires, unless a message from the leader
+        restarts the timeout first.
+        """
         return self.ticks + self.timeout - self.elapsed
 
     def advance_to(self, ticks: int) -> None:
@@ -255,7 +257,8 @@ class ConsensusCore:
         return self.state.reconfigure(configuration, stamp, level)
 
     def read(self, token: int) -> bool:
-        """Queue a linearizable read for the next read-index round; see ``Ready.reads``.
+        """Queue a linearizable read until the next round of heartbeats confirms leadership (Raft's
+        ReadIndex). The outcome is later reported in ``Ready.reads`` under the id `token`.
 
         Return False if this replica is not the leader or has lost its state.
         """
@@ -557,7 +560,9 @@ class ConsensusCore:
     # --- Shared by the roles ---
 
     def send(self, target: ReplicaId, message: ConsensusMessage) -> None:
-        """Queue a message that does not depend on a write and can be sent immediately."""
+        """Queue `message` for the replica `target`. The message is sent without waiting for a disk
+        sync, so it must not depend on a pending log write.
+        """
         self.output.messages.append((target, message))
 
     def send_after_sync(
@@ -590,7 +595,9 @@ class ConsensusCore:
         return self.is_voter() or self._was_voter()
 
     def campaign(self, *, connection_lost: bool, reason: str = "timeout") -> None:
-        """Start a pre-vote (thesis 9.6). The term is unchanged, so losing disrupts nothing."""
+        """Start a pre-vote, which checks whether this replica could win an election (Raft thesis,
+        section 9.6). The term is unchanged, so a lost pre-vote does not disrupt the group.
+        """
         assert self.has_vote(), "only voters may campaign"
         assert not isinstance(self.state, Leader), "a leader must not campaign"
         self.leader = None
@@ -610,7 +617,7 @@ class ConsensusCore:
         candidate.count(self.replica, True)
 
     def start_election(self, *, transfer: bool, connection_lost: bool) -> None:
-        """Start the next term as a candidate (5.2).
+        """Become a candidate in the next term, and request votes (Raft paper, section 5.2).
 
         The requests are sent only after the candidate's own vote is durable. No election, even in a
         group of one, is won with a vote that a crash could undo.
@@ -660,7 +667,9 @@ class ConsensusCore:
         self.output.messages_after_append.clear()
 
     def become_leader(self) -> None:
-        """Become the leader and append a no-op entry of the new term (5.4.2, 8)."""
+        """Become the leader, and append a no-op entry of the new term (Raft paper, sections 5.4.2
+        and 8).
+        """
         assert self.vote == self.replica, "a leader must have voted for itself"
         assert isinstance(self.state, Candidate), "only a candidate can become leader"
         assert not self.state.is_pre_vote, "a pre-vote cannot elect a leader"
@@ -671,7 +680,9 @@ class ConsensusCore:
         self.record_role_change("elected")
 
     def follow(self, leader: ReplicaId) -> None:
-        """Follow `leader`, which has sent a message in the current term."""
+        """Accept the replica `leader` as the leader of the current term, after receiving a message
+        from it. Become a follower if necessary, and restart the election timeout.
+        """
         assert self.leader in (None, leader), "two leaders in one term"
         assert not isinstance(self.state, Leader), "two leaders in one term"
         self.elapsed = 0

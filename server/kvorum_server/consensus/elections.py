@@ -30,7 +30,9 @@ if TYPE_CHECKING:
 
 
 class Elections(Protocol):
-    """The protocol-specific parts of an election. Implementations are stateless."""
+    """The parts of a leader election that differ between Raft and Multi-Paxos. Implementations are
+    stateless.
+    """
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
         """Return the term that `replica` must use for its next election. `term` is its current
@@ -43,11 +45,15 @@ class Elections(Protocol):
         ...
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the candidate's log is complete enough for a voter that has `log`."""
+        """Return whether the candidate that sent `request` has enough log entries to get a vote.
+        `log` is the voter's own log.
+        """
         ...
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a granted vote for `term`, with any log information that the candidate needs."""
+        """Return a response that grants the vote for `term`. With Multi-Paxos, the response also
+        holds the last index and term of the voter's `log`.
+        """
         ...
 
     def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
@@ -86,7 +92,7 @@ class Voter:
             )
 
     def handle_vote(self, source: ReplicaId, request: VoteRequest) -> None:
-        """Respond to a vote request. Grant at most one vote per term (5.2)."""
+        """Respond to a vote request. Grant at most one vote per term (Raft paper, section 5.2)."""
         core = self.core
         assert request.term == core.term, "the caller handles other terms"
         may_vote = core.vote in (0, source) and core.leader is None
@@ -125,7 +131,9 @@ class Voter:
                 return
 
     def _may_vote_for(self, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether this replica may vote for the candidate."""
+        """Return whether the candidate that sent `request` has enough log entries to get this
+        replica's vote. Return False if this replica has an empty log and is not a voter.
+        """
         core = self.core
         log = core.log
         # A replica that has never received anything may have lost its disk, and with it its votes
@@ -188,7 +196,8 @@ class Voter:
         )
 
     def _has_live_leader(self, connection_lost: bool) -> bool:
-        """Return whether a leader was active within the minimum election timeout (thesis 4.2.3).
+        """Return whether a leader was active within the minimum election timeout (Raft thesis,
+        section 4.2.3).
 
         If so, this voter supports no other candidate (leader stickiness). The exceptions are a
         leader transfer, a leader that stepped down, and both the candidate and the voter having

@@ -55,8 +55,8 @@ class Follower:
         return self._fresh_at
 
     def tick(self) -> bool:
-        """Campaign if the election timeout has expired. A replica that has lost its state machine's
-        data waits longer.
+        """Start an election if the election timeout has expired, and return whether one started.
+        The timeout is longer than usual while this replica's state machine data is lost.
         """
         core = self.core
         timeout = core.timeout * (REBUILDING_WAIT_TIMEOUTS if core.rebuilding else 1)
@@ -95,7 +95,7 @@ class Follower:
                 return
 
     def _append(self, source: ReplicaId, request: AppendRequest) -> None:
-        """Handle AppendEntries as the receiver (figure 2)."""
+        """Handle the leader's AppendEntries request (Raft paper, figure 2)."""
         core = self.core
         log = core.log
         if request.previous_index < core.commit:

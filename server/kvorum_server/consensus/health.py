@@ -20,7 +20,11 @@ because its log is too long.
 
 
 class ReplicaHealth:
-    """Reports which replicas a leader can rely on. ``followers`` is shared with the leader."""
+    """Reports to the leader which replicas are responsive, have free disk space and have an intact
+    state machine.
+
+    ``followers`` is shared with the leader.
+    """
 
     __slots__ = ("_core", "_followers")
 

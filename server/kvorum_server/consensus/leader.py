@@ -225,7 +225,9 @@ class Leader:
         return entry
 
     def transfer(self, target: ReplicaId) -> bool:
-        """Transfer leadership to `target` as soon as it has the whole log (thesis 3.10)."""
+        """Start transferring leadership to the replica `target`, and return whether the transfer
+        started. The target takes over once it has the whole log (Raft thesis, section 3.10).
+        """
         core = self.core
         progress = self.followers.get(target)
         if progress is None or target not in core.log.configuration.voters:
@@ -328,7 +330,9 @@ class Leader:
         return entry
 
     def _track_followers(self) -> None:
-        """Keep a Progress for every other replica in the configuration, in ascending order."""
+        """Update ``followers`` to hold the replication progress of every other member of the group,
+        ordered by replica id.
+        """
         core = self.core
         configuration, before = core.log.configuration, dict(self.followers)
         self.followers.clear()
@@ -369,8 +373,8 @@ class Leader:
         progress: Progress,
         requests: dict[tuple[int, int], AppendRequest],
     ) -> None:
-        """Send entries to `replica` until none are left or the limit on requests in flight is
-        reached. Each request holds up to ``append_bytes_max``.
+        """Send append requests to `replica` until no entries are left or too many requests are in
+        flight. The option ``append_bytes_max`` limits the size of each request.
 
         Followers at the same position share one request object through `requests`.
         """
@@ -417,12 +421,16 @@ class Leader:
                     yield replica, min(commit, progress.matched)
 
     def _send_commit(self, replica: ReplicaId, commit: int) -> None:
-        """Send the commit index. If the message is lost, the next heartbeat repeats it."""
+        """Send the commit index `commit` to the follower `replica`. If the message is lost, the
+        next heartbeat carries the index again.
+        """
         self.followers[replica].sent_commit = commit
         self.core.send(replica, Committed(self.core.term, commit))
 
     def _send_probe(self, replica: ReplicaId, previous: int) -> None:
-        """Send an empty append to check whether the follower's log matches up to `previous`."""
+        """Send an append request without entries to the follower `replica`. The response shows
+        whether the follower's log matches the leader's up to the index `previous`.
+        """
         term = self.core.log.term_of(previous)
         assert term is not None, "the previous entry is compacted or missing"
         probe = AppendRequest(self.core.term, previous, term, (), self.core.commit)
@@ -556,7 +564,8 @@ class Leader:
     # --- Commit ---
 
     def advance_commit(self) -> None:
-        """Commit the highest entry that is durable on a quorum, if it is of this term (5.4.2).
+        """Commit the highest entry that is durable on a quorum, if that entry is of the current
+        term (Raft paper, section 5.4.2).
 
         Entries of earlier terms are committed along with it.
         """
@@ -582,7 +591,8 @@ class Leader:
         return self.core.commit >= self.first_index
 
     def _is_stuck(self) -> bool:
-        """Return whether the leader's own writes have stalled long enough for it to resign.
+        """Return whether the leader must step down because its log writes have stalled for several
+        election timeouts.
 
         Heartbeats need no disk, so a leader with a hung disk would otherwise keep leading without
         serving. A *full* disk does not count: reads continue, and leadership is transferred to a
@@ -596,7 +606,8 @@ class Leader:
         return waited >= STUCK_TIMEOUTS * self.core.config.election_ticks_max
 
     def _hand_over(self, progress: Progress) -> None:
-        """Send TimeoutNow to the target of a leader transfer once it has the whole log.
+        """Send TimeoutNow to the target of a leader transfer, so that the target starts an
+        election. Do nothing until the target has the whole log.
 
         The message is sent repeatedly, because it may be lost.
 

@@ -16,7 +16,7 @@ ENTRY_OVERHEAD_BYTES = 64
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the size of `entry` as counted towards limits."""
+    """Return the size of the log entry `entry` in bytes: its payload plus a fixed overhead."""
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
@@ -72,7 +72,9 @@ class Log:
         configuration: Configuration,
         entries: Sequence[Entry],
     ) -> None:
-        """Create a log of durable `entries`. `configuration` is the one active at `start`."""
+        """Create a log from `entries`, which are already on disk. `start` is the (index, term) just
+        before the first entry, and `configuration` is the group's membership at that index.
+        """
         self.start_index, self.start_term = start
         self.start_stamp = start_stamp
         self.bytes = 0
@@ -89,7 +91,9 @@ class Log:
 
     @property
     def first_index(self) -> int:
-        """The first uncompacted index; ``last_index + 1`` if the log is empty."""
+        """The index of the first entry that is not compacted, or ``last_index + 1`` if the log is
+        empty.
+        """
         return self.start_index + 1
 
     @property
@@ -149,7 +153,9 @@ class Log:
         return sum(map(entry_bytes, self._entries[index - self.start_index :]))
 
     def slice(self, first: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return the entries from `first` that fit in `bytes_max`, but at least one if any."""
+        """Return consecutive entries from the index `first` on, up to a total size of `bytes_max`.
+        The first entry is returned even if it exceeds that size.
+        """
         assert first > self.start_index, "the entries are compacted"
         position = first - self.start_index - 1
         end = position
@@ -162,12 +168,14 @@ class Log:
         return tuple(self._entries[position:end])
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Return whether a log with this last entry is at least as up to date (Raft, 5.4.1)."""
+        """Return whether another replica's log is at least as up to date as this log (Raft paper,
+        section 5.4.1). `last_index` and `last_term` describe the other log's last entry.
+        """
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """Find the last entry that this log may share with another replica's log, and return its
-        (index, term). The other log is known to have an entry of `term` at `index`.
+        """Return the (index, term) of the last entry at which this log can still match another
+        replica's log. The other log is known to have an entry at `index` with the given `term`.
 
         That is the last position up to `index` whose term is at most `term`.
 
@@ -185,7 +193,7 @@ class Log:
     # --- Appending ---
 
     def append(self, entry: Entry) -> None:
-        """Append the next entry."""
+        """Append `entry` to the log. Its index must be ``last_index + 1``."""
         assert entry.index == self.last_index + 1, "the log must be contiguous"
         assert entry.term >= self.last_term, "terms must not decrease along the log"
         if entry.kind is EntryKind.CONFIGURATION:

@@ -27,8 +27,9 @@ replica 2. Replica ids are sequential, and each move of a group to another node 
 
 
 class Paxos:
-    """Leader election by Multi-Paxos, an implementation of the ``Elections`` interface. Paxos
-    concepts map to this code as follows:
+    """Leader election by Multi-Paxos, the alternative to Raft's election.
+
+    This class implements ``Elections``. Paxos concepts map to this code as follows:
 
         ballot                     term: (round, replica) in one number, so that each has one owner
         slot                       index
@@ -54,14 +55,15 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the commit index to put in vote requests, which is the candidate's own, `commit`.
-        Multi-Paxos voters use it to determine which entries the candidate may lack.
+        """Return the candidate's commit index `commit` unchanged, to be sent in vote requests.
+        Multi-Paxos voters use that index to determine which entries the candidate may lack.
         """
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether a voter with `log` may vote for the candidate that sent `request`. The log
-        must still contain every entry that the candidate may have to fetch after winning.
+        """Return whether this voter may vote for the candidate that sent `request`. A Multi-Paxos
+        winner fetches its missing entries from a voter, so the voter's `log` must still contain
+        them.
 
         If the voter has compacted such entries, the candidate needs a snapshot and is rejected. A
         candidate that Raft would accept is always accepted.
@@ -74,8 +76,8 @@ class Paxos:
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the election winner `core` the leader. If one of its voters has a more up-to-date
-        log, fetch the missing entries from that voter first.
+        """Make the replica that has won the election the leader. If a voter has a more up-to-date
+        log, the winner first fetches the missing entries from that voter.
 
         A value chosen in an older term is stored on a phase 2 quorum, which overlaps every phase 1
         quorum. The most up-to-date log, by term and then index, therefore contains it.
@@ -187,9 +189,9 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Complete a Multi-Paxos election after the winner has fetched its missing log entries.
-        Become the leader, unless those entries changed the membership so that the votes received
-        are no longer a quorum.
+        """Become the leader, now that this election winner has fetched its missing log entries.
+        Those entries may have changed the membership. If the votes are then no longer a quorum,
+        campaign again or become a follower instead.
 
         The replica's own vote has arrived, so the recovered log is durable.
         """

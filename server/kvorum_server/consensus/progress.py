@@ -91,7 +91,8 @@ class Progress:
             self.inflight.append(last_index)
 
     def accepted(self, matched: int, log_start: int) -> bool:
-        """Record that the follower's log matches up to `matched`. Return whether it advanced.
+        """Record that the follower's log matches the leader's up to the index `matched`. Return
+        whether that index is higher than the one recorded before.
 
         Progress, or a response to the probe, switches to REPLICATE unless the next entries are
         compacted.

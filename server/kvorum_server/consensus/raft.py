@@ -39,7 +39,7 @@ class Raft:
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the election winner `core` the leader immediately. In Raft, the winner already has
-        all committed entries.
+        """Make the replica that has won the election the leader immediately. In Raft, the winner
+        already has all committed entries.
         """
         core.become_leader()

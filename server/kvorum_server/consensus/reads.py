@@ -42,7 +42,8 @@ class ReadRounds:
         self._waiting.append(token)
 
     def can_start(self) -> bool:
-        """Return whether reads are queued and no round with reads is in flight.
+        """Return whether the leader should start a round of heartbeats to confirm linearizable
+        reads. That is the case if reads are queued and no earlier reads still await confirmation.
 
         A new round replaces a round without reads. The leader runs such rounds on its regular
         heartbeats to confirm the freshness of its followers (bounded staleness).
@@ -55,9 +56,10 @@ class ReadRounds:
         return bool(self._in_flight)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Start a round of heartbeats that confirms leadership for all queued reads, and return its
-        id. The reads will wait for the commit index `commit`. `leader` counts as the first
-        response.
+        """Start a round of heartbeats that confirms leadership for all queued reads, and return the
+        round's id. The reads will wait for the commit index `commit`.
+
+        `leader` is this replica's id, which counts as the first response to the round.
 
         The leader must have committed an entry of its own term. Before that, its commit index may
         be behind what its predecessor acknowledged (etcd issue 7331).

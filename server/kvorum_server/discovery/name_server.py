@@ -28,7 +28,10 @@ LENGTH_BYTES = 2
 
 
 class NameServer:
-    """A DNS server on ``dns_listen``. ``view`` returns the members to publish."""
+    """A DNS server that publishes the addresses of the cluster's members.
+
+    It listens on the address in the option ``dns_listen``. The callback `view` returns the members.
+    """
 
     def __init__(
         self, config: Config, view: Callable[[], ZoneView | None], counts: Counts | None = None
@@ -48,7 +51,9 @@ class NameServer:
         self.counts = counts or Counts()
 
     async def start(self) -> None:
-        """Start serving if ``dns_listen`` is set. Raise PortInUse if it cannot be bound."""
+        """Start serving DNS on the address in the option ``dns_listen``, if that option is set.
+        Raise PortInUse if the address cannot be bound.
+        """
         if not self._config.dns_listen:
             return
         host, port = split_address(self._config.dns_listen)
@@ -115,14 +120,14 @@ class NameServer:
 
 
 class Datagrams(asyncio.DatagramProtocol):
-    """Serves queries over UDP."""
+    """Serves DNS queries over UDP."""
 
     def __init__(self, server: NameServer) -> None:
         self._server = server
         self._transport: asyncio.DatagramTransport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport."""
+        """Store the UDP transport through which DNS responses are sent."""
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, address: tuple[str, int]) -> None:
@@ -134,7 +139,7 @@ class Datagrams(asyncio.DatagramProtocol):
 
 
 class TcpConnection(asyncio.Protocol):
-    """Serves queries over one TCP connection."""
+    """Serves DNS queries over one TCP connection."""
 
     def __init__(self, server: NameServer) -> None:
         self._server = server
@@ -145,7 +150,9 @@ class TcpConnection(asyncio.Protocol):
         self._idle_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start the idle timer, and close the connection if the limit has been reached."""
+        """Start the idle timer of a new TCP connection. Close the connection if the DNS server
+        already has the maximum number of connections.
+        """
         self._transport = cast(asyncio.Transport, transport)
         self._idle_timer = self._loop.call_later(SILENCE_SECONDS_MAX, self.close)
         peer = transport.get_extra_info("peername")  # None if already disconnected
@@ -196,6 +203,8 @@ class TcpConnection(asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Unregister the connection."""
+        """Stop the idle timer, and remove this connection from the DNS server's open
+        connections.
+        """
         self._idle_timer.cancel()
         self._server.connections.discard(self)

@@ -60,7 +60,7 @@ class ZoneView:
 
     @property
     def knows_leader(self) -> bool:
-        """Whether the leader is known and healthy."""
+        """Whether the leader is known, and is one of the members that are marked as healthy."""
         return any(node.name == self.leader and node.is_healthy for node in self.nodes)
 
 
@@ -149,7 +149,7 @@ class Records:
         return record
 
     def _add_name(self, name: Name) -> None:
-        """Add `name` and all its ancestors within the zone."""
+        """Register the DNS name `name` and its parent names as existing in this zone."""
         while name not in self._by_name:
             self._by_name[name] = {}
             name = name.parent()
@@ -164,7 +164,9 @@ def _host_name(text: str) -> Name | None:
 
 
 def encode_record(kind: RdataType, text: str) -> bytes:
-    """Encode a record without its name. `text` is its data in zone file syntax."""
+    """Return a DNS record of type `kind` in wire format, without the leading domain name. `text` is
+    the record's data in zone file syntax.
+    """
     data = to_bytes(dns.rdata.from_text(RdataClass.IN, kind, text))
     return _HEAD.pack(kind, RdataClass.IN, TTL_SECONDS, len(data)) + data
 

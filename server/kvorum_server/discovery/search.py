@@ -39,7 +39,7 @@ class Found:
     members: tuple[str, ...] = ()
 
     def describe(self) -> str:
-        """Return the nodes as a string for the log."""
+        """Return the nodes that DNS discovery has found, as a string for a log message."""
         text = "" if self.initial_cluster is None else self.initial_cluster.text
         return text or ",".join(self.members)
 

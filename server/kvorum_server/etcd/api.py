@@ -114,7 +114,9 @@ class EtcdApi:
         }
 
     def keyspace(self) -> Keyspace:
-        """Return the keyspace. Raise EtcdError if this node cannot serve etcd's API."""
+        """Return the ``Keyspace``, which maps etcd's keys to kvorum's stored keys. Raise EtcdError
+        if this node cannot serve etcd's API.
+        """
         if self._keyspace is None:
             self._keyspace = Keyspace(self._node.manager, self._node.config.etcd_tag)
         return self._keyspace
@@ -122,7 +124,8 @@ class EtcdApi:
     async def serve(
         self, name: str, exchange: Exchange, requester: Requester | None = None
     ) -> Failure | None:
-        """Serve one call of the method `name`, for a caller that ``CallGuard`` has authorized.
+        """Serve one call of the etcd API method `name`. The client must already be authorized to
+        call that method.
 
         Return None if the call succeeded, and otherwise the error to send.
         """

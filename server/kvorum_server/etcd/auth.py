@@ -377,7 +377,9 @@ def _login_errors(failure: Failure | None = None) -> Iterator[None]:
 
 
 async def _wait_briefly(condition: Callable[[], bool]) -> None:
-    """Wait until `condition` is true, but at most APPLY_SECONDS_MAX."""
+    """Poll the function `condition` until it returns True. After ``APPLY_SECONDS_MAX`` seconds,
+    return without an error.
+    """
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(APPLY_SECONDS_MAX):
             while not condition():

@@ -25,7 +25,11 @@ TIMEOUT_SECONDS_MAX: Final = 7.0
 
 
 class Exchange(Protocol):
-    """The transport of one call. Messages are encoded as protobuf; ``TaskCall`` implements it."""
+    """The interface through which one etcd API call reads its requests and sends its responses, as
+    serialized protobuf messages.
+
+    ``TaskCall`` implements this interface.
+    """
 
     @property
     def caller(self) -> RemoteCaller:
@@ -69,7 +73,9 @@ class Context:
         return min(cluster_timeout(self.exchange.time_remaining()), TIMEOUT_SECONDS_MAX)
 
     def header(self, revision: int = 0) -> etcd.ResponseHeader:
-        """Return a response header. Pass `revision` if the result has its own."""
+        """Return an etcd response header that reports `revision`. If `revision` is 0, the header
+        reports the latest revision known to this node.
+        """
         header = etcd.ResponseHeader()
         self.keyspace.fill_header(header, revision)
         return header
@@ -88,8 +94,10 @@ class Context:
     async def command(
         self, command: wire.Submission, *, is_idempotent: bool = False
     ) -> wire.Result:
-        """Apply `command` once in the keyspace's partition and return the result, or raise
-        KvorumError. With `is_idempotent`, it needs no session and may be applied more than once.
+        """Apply the write `command` in the partition that stores etcd's keys, and return the result
+        or raise KvorumError. Retries are deduplicated unless `is_idempotent` is set.
+
+        An idempotent command needs no client session, and may be applied more than once.
         """
         caller, arm = self.client.caller, command.WhichOneof("command")
         await caller.table("the call", self.timeout())
@@ -117,7 +125,8 @@ def whole_result(arm: str | None) -> Decoder[wire.Result]:
 
 @dataclass(frozen=True, slots=True)
 class EtcdMethod:
-    """A method of etcd's API. ``serve`` reads its requests from the context and sends responses.
+    """One method of etcd's API, such as ``Range``. The ``serve`` function handles one call: it
+    reads the requests and sends the responses.
 
     A call that ``is_endless`` may wait indefinitely. It ends when the node stops or the caller's
     credentials become invalid.
@@ -137,7 +146,8 @@ def parse(kind: type[M], message: bytes) -> M:
 
 
 def check_size(message: bytes, requester: Requester) -> None:
-    """Raise EtcdError if the request `message` exceeds ``value_bytes_max``.
+    """Raise EtcdError if the serialized request `message` is larger than the server option
+    ``value_bytes_max`` allows.
 
     etcd limits whole requests instead of values, and its default limit is the same.
     """
@@ -146,8 +156,8 @@ def check_size(message: bytes, requester: Requester) -> None:
 
 
 def unary(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
-    """Return the method that passes one request of type `kind` to `handler`, and sends the message
-    that it returns. The call counts against the limit on calls in flight.
+    """Wrap `handler` as an etcd API method with one request and one response. `kind` is the
+    request's message type. Each call counts against the limit on calls in flight.
     """
 
     async def serve(context: Context) -> None:

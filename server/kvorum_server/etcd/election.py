@@ -62,7 +62,9 @@ class ElectionService:
         return etcd.LeaderResponse(header=first.header, kv=first.kvs[0])
 
     async def _observe(self, context: Context, request: etcd.LeaderRequest) -> NoReturn:
-        """Send the value of each leader, and every value that it proclaims later."""
+        """Stream the election's current leader and its value to the client. Send an update whenever
+        the leader changes or publishes a new value.
+        """
         query, sent = candidates_of(request.name, limit=1), etcd.KeyValue()
         while True:
             first = await self._kv.range(context, query)
@@ -82,9 +84,8 @@ class ElectionService:
             sent = await self._follow(context, leader, revision)
 
     async def _follow(self, context: Context, leader: etcd.KeyValue, after: int) -> etcd.KeyValue:
-        """Send the client each value that the election leader's key `leader` gets after the
-        revision `after`. Stop when the key is deleted or its history is compacted, and return the
-        last state of the key.
+        """Send the client each new value of the election leader's key, starting after the revision
+        `after`. Return the key's last state once the key is deleted or its history is compacted.
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:

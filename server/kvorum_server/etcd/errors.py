@@ -106,7 +106,9 @@ def failure_of(error: sdk.KvorumError) -> Failure:
 
 
 def failure_of_rejection(error: Error, caller: RemoteCaller) -> Failure:
-    """Return etcd's equivalent of `error`, with which ``CallGuard`` has rejected `caller`."""
+    """Convert the authentication or authorization error `error` to etcd's equivalent. `caller` is
+    the client that was rejected.
+    """
     if error.code == UNAUTHENTICATED:
         if caller.token:
             return INVALID_TOKEN

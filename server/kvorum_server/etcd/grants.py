@@ -36,7 +36,9 @@ def grant_of(permission: etcd.Permission, keyspace: Keyspace) -> wire.Grant:
 
 
 def permission_of(grant: wire.Grant, keyspace: Keyspace) -> etcd.Permission | None:
-    """Return the part of `grant` that covers keys of etcd's API, or None if there is none."""
+    """Convert the kvorum permission `grant` to an etcd ``Permission``, limited to the keys that
+    etcd's clients can see. Return None if the grant covers no such key.
+    """
     kind = TYPES_OF_ACCESS[grant.read, grant.write]
     if not grant.range_end:
         key = keyspace.visible_key(grant.key)

@@ -29,9 +29,10 @@ def invalid_json(reason: str) -> EtcdError:
 
 
 class ObjectSplitter:
-    """Splits a byte stream into its top-level JSON objects, of at most `bytes_max` bytes each.
+    """Splits a byte stream into its top-level JSON objects, and limits each object to `bytes_max`
+    bytes.
 
-    It only finds where an object ends. :func:`parse_request` validates the content.
+    The splitter only finds where an object ends. :func:`parse_request` validates the content.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -45,15 +46,18 @@ class ObjectSplitter:
 
     @property
     def buffered_bytes(self) -> int:
-        """The number of bytes that have been added but not returned yet."""
+        """The number of bytes that :meth:`feed` has buffered and :meth:`take` has not
+        consumed yet.
+        """
         return len(self._buffer)
 
     def feed(self, data: bytes) -> None:
-        """Add the next part of the stream."""
+        """Append `data`, the next bytes of the JSON stream, to the buffer."""
         self._buffer += data
 
     def take(self) -> bytes | None:
-        """Remove and return the next object, or return None if more data is needed.
+        """Remove the next complete JSON object from the buffer, and return its bytes. Return None
+        if more data is needed.
 
         Raise EtcdError if the object is too large, or if the next value is not an object.
         """
@@ -77,7 +81,9 @@ class ObjectSplitter:
         return text
 
     def _scan(self) -> bool:
-        """Advance through the buffer, and return whether the current object has ended."""
+        """Continue scanning the buffer for the closing brace of its first JSON object. Return
+        whether that brace was found.
+        """
         buffer = self._buffer
         while True:
             if self._is_in_string:

@@ -90,15 +90,17 @@ class Keyspace:
     # --- Headers ---
 
     def observe(self, route: Route) -> None:
-        """Update the Raft term and the revision that response headers report. `route` holds the
-        latest values that this node has received from other nodes.
+        """Update the Raft term and the revision that etcd response headers report. `route` holds
+        the values last received from other nodes. The reported values never decrease.
         """
         self._term = max(self._term, route.term)
         self._revision = max(self._revision, route.revision)
 
     @property
     def term(self) -> int:
-        """The highest consensus term of the partition that this node has seen."""
+        """The highest Raft term that this node has seen in the partition that stores etcd's
+        keys.
+        """
         replica = self._manager.replicas.get(self.group)
         if replica is not None:
             self._term = max(self._term, replica.consensus.term)
@@ -106,14 +108,16 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """The highest revision of the partition that this node has seen."""
+        """The highest revision that this node has seen in the partition that stores etcd's keys."""
         replica = self._manager.replicas.get(self.group)
         if replica is not None:
             self._revision = max(self._revision, replica.machine.status().revision)
         return self._revision
 
     def fill_header(self, header: etcd.ResponseHeader, revision: int = 0) -> None:
-        """Fill in a response's `header`. Pass `revision` if the result has its own."""
+        """Set the cluster id, member id, Raft term and revision in an etcd response `header`. If
+        `revision` is 0, use the latest revision known to this node.
+        """
         header.cluster_id = self.cluster_id
         header.member_id = self._manager.identity
         header.revision = revision or self.revision

@@ -19,7 +19,10 @@ from kvorum_server.transport.status import Status
 
 
 class KvService:
-    """Serves reads, writes and compaction. Other services call its methods too."""
+    """Implements etcd's KV service: reads, writes and compaction.
+
+    Other etcd services also call the methods of this class.
+    """
 
     def __init__(self, config: Config) -> None:
         self._reader = RangeReader(config)
@@ -44,7 +47,9 @@ class KvService:
     async def delete_range(
         self, context: Context, request: etcd.DeleteRangeRequest
     ) -> etcd.DeleteRangeResponse:
-        """Delete a key range of any size. A range that exceeds one page takes several revisions."""
+        """Delete a key range of any size. A large range is deleted in several steps, each with its
+        own revision.
+        """
         key, end = context.keyspace.stored_range(request.key, request.range_end)
         response, size_bytes = etcd.DeleteRangeResponse(), 0
         while key:

@@ -32,7 +32,7 @@ class LeaseService:
     async def grant(
         self, context: Context, request: etcd.LeaseGrantRequest
     ) -> etcd.LeaseGrantResponse:
-        """Create a lease. A TTL below the minimum is raised to it."""
+        """Create a lease. If the requested TTL is below the minimum TTL, use the minimum."""
         ttl = max(request.TTL, TTL_SECONDS_MIN, math.ceil(self._config.lease_ttl_ms_min / 1000))
         if ttl * 1000 > self._config.lease_ttl_ms_max:
             raise EtcdError(LEASE_TTL_TOO_LARGE)
@@ -113,7 +113,9 @@ class LeaseService:
 async def _read_renewals(
     context: Context, requests: "asyncio.Queue[int | Exception | None]"
 ) -> None:
-    """Queue the lease id of each request. End with None, or with the error that occurred."""
+    """Read the client's keep-alive requests, and put each lease id in the queue `requests`. When
+    the stream ends, put None in the queue. If reading fails, put the exception there instead.
+    """
     try:
         while (message := await context.exchange.read()) is not None:
             await requests.put(parse(etcd.LeaseKeepAliveRequest, message).ID)

@@ -42,7 +42,9 @@ class Reservation:
 
     @property
     def must_wait(self) -> bool:
-        """Whether :meth:`acquire` would have to wait for other responses."""
+        """Whether :meth:`acquire` would block, because the node is already running the maximum
+        number of multi-page range reads.
+        """
         return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
@@ -54,8 +56,10 @@ class Reservation:
             self._has_slot = True
 
     async def start(self) -> None:
-        """Wait until a response with several pages may be built and sent. Any number of calls may
-        wait here, so the response must still be empty.
+        """Wait until the node and the connection have capacity for a multi-page range response.
+
+        Call this before adding keys to the response, because the number of waiting calls is not
+        limited.
         """
         while True:
             self.close()
@@ -87,7 +91,9 @@ class Reservation:
                 self._release_lock()
 
     def close(self) -> None:
-        """Release the memory for other responses."""
+        """Release the memory reserved for this range response, so that other range reads can use
+        it.
+        """
         self._release_lock()
         if self._has_slot:
             self._has_slot = False
@@ -185,7 +191,9 @@ class RangeReader:
         selection: Selection,
         reservation: Reservation,
     ) -> None:
-        """Add the keys of `span` that follow its first `page` to `selection`."""
+        """Read the remaining pages of the key range `span`, and add their keys to the response that
+        `selection` builds. `page` is the first page, which was already read.
+        """
         is_reverse, read = selection.is_reverse, page.count
         while page.next_key and not selection.is_full:
             await reservation.acquire()

@@ -34,9 +34,11 @@ def has_filters(request: etcd.RangeRequest) -> bool:
 
 
 class Selection:
-    """Builds `response` from the pages of a range. Raise EtcdError if `request` is invalid.
+    """Builds etcd's ``RangeResponse`` from the pages of a range read, applying the request's
+    filters, sort order and limit.
 
     It keeps at most the request's limit of items between pages, also if they must be sorted.
+    The constructor raises EtcdError if `request` is invalid.
     """
 
     def __init__(
@@ -58,7 +60,9 @@ class Selection:
         self.size_bytes = 0
 
     def fill_query(self, query: wire.Range) -> None:
-        """Set the options of `query`, which reads the next page."""
+        """Prepare `query` to read the next page of keys. Its limit, direction, ``count_only`` and
+        ``keys_only`` are set from the client's range request.
+        """
         query.count_only = self._request.count_only
         query.keys_only = self._request.keys_only and self._sort_field != "value"
         query.reverse = self.is_reverse
@@ -84,7 +88,9 @@ class Selection:
         self._response.more |= count > 0
 
     def add(self, page: wire.RangeResult) -> None:
-        """Add the next `page` of the range."""
+        """Add the keys in `page`, the next page of a range read, to the range response. Skip keys
+        that the request's filters or limit exclude.
+        """
         response = self._response
         response.count += page.count
         items: Sequence[wire.Item] = page.items
@@ -127,7 +133,9 @@ class Selection:
             self._response.more = True
 
     def finish(self) -> None:
-        """Complete the response after the last page."""
+        """Complete the range response after the last page has been added. If the keys need sorting,
+        sort them and apply the request's limit.
+        """
         if not self._sort_field:
             return
         self._sort_and_cut()

@@ -10,8 +10,10 @@ REMEMBERED_COUNTS_MAX = 1024
 
 
 class Span(NamedTuple):
-    """The stored keys in [start, end) at a revision; 0 = the current one. As in ``wire.Range``, an
-    empty ``end`` selects one key, and a zero byte means that the range has no end.
+    """The range [start, end) of stored keys at one revision. Revision 0 means the current revision.
+
+    As in ``wire.Range``, an empty ``end`` selects only the key ``start``. If ``end`` is a single
+    zero byte, the range has no upper bound.
     """
 
     start: bytes
@@ -32,8 +34,9 @@ def _is_before(key: bytes, end: bytes) -> bool:
 
 
 def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
-    """Split the key range `base` into consecutive ranges at the bounds of the ranges `others`.
-    Parts inside one of `others` get `revision`; the remaining parts keep ``base.revision``.
+    """Split the key range `base` into consecutive parts, each with the revision at which to read
+    it. Parts that overlap a range in `others` get `revision`. The remaining parts keep
+    ``base.revision``.
 
     >>> [tuple(span) for span in overlay(Span(b"a", b"z", 1), [Span(b"c", b"d")], 2)]
     [(b'a', b'c', 1), (b'c', b'd', 2), (b'd', b'z', 1)]
@@ -55,9 +58,11 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
 
 
 class KnownCount(NamedTuple):
-    """The number of keys in a range, derived from the cached count ``keys`` of a similar range.
-    ``gap`` is the difference between the two ranges. Its keys must still be counted, and then be
-    added (``sign`` is 1) or subtracted (``sign`` is -1).
+    """A cached key count, with the correction that makes it valid for an overlapping key range.
+
+    ``keys`` is the cached count. ``gap`` covers the keys that are in only one of the two ranges.
+    The caller counts those keys, and adds (``sign`` is 1) or subtracts (``sign`` is -1) that
+    number.
     """
 
     keys: int
@@ -87,8 +92,11 @@ class CountCache:
             self._counts.popitem(last=False)
 
     def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
-        """Look up a cached key count for a range that ends where `span` ends, in scan order. Return
-        that count and the difference between the two ranges, or None if no count is cached.
+        """Return a cached key count from which the number of keys in the range `span` can be
+        derived, or None if there is none.
+
+        The cached range must end where `span` ends, in scan order. The result includes the
+        difference between the two ranges.
         """
         found = self._counts.get(_cache_key(user, span, is_reverse))
         if found is None:

@@ -39,7 +39,9 @@ DEFAULT_TTL_SECONDS: Final = 60
 
 
 class _WaitingContext(Context):
-    """Ignores the client's deadline, because a key must still be deleted after that deadline."""
+    """The context of a call that waits for a lock or an election. It ignores the client's deadline,
+    because the client's key must still be deleted from the wait queue after a timeout.
+    """
 
     def timeout(self) -> float:
         return TIMEOUT_SECONDS_MAX
@@ -63,8 +65,8 @@ def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> E
 
 
 def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
-    """Return the request for the keys in the queue `name`, oldest first. Without a `limit`, it
-    omits the values.
+    """Return a range request that lists the clients that hold or wait for the lock or election
+    `name`. Each client is one key, and the oldest comes first. Values are omitted if `limit` is 0.
     """
     return etcd.RangeRequest(
         key=name + b"/",
@@ -78,7 +80,9 @@ def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """The key of a client that holds or waits for a lock or a leadership, as of ``revision``."""
+    """A client that holds or waits for a lock, or takes part in an election. The fields describe
+    the client's key in the wait queue at the revision ``revision``.
+    """
 
     key: bytes
     lease: int
@@ -90,7 +94,9 @@ class Candidate:
 
 
 class _NextEvents:
-    """A subscriber that keeps the first batch of events, or the error that came instead."""
+    """Stores the first batch of events that a watch delivers, or the watch's error if it fails
+    first.
+    """
 
     def __init__(self) -> None:
         self.result: asyncio.Future[list[WatchEvent] | KvorumError] = asyncio.Future()
@@ -120,9 +126,10 @@ class WaitQueues:
     async def acquire(
         self, context: Context, name: bytes, lease: int, value: bytes, *, if_deleted: Failure
     ) -> Candidate:
-        """Join the queue `name`, and return the candidate once it is the owner.
+        """Add the client's key to the wait queue of the lock or election `name`. Wait until that
+        key is first in the queue, and return the key's state.
 
-        Fail with `if_deleted` if its key is deleted first. If the wait fails or is cancelled,
+        Fail with `if_deleted` if the key is deleted first. If the wait fails or is cancelled,
         delete the key.
         """
         # A cancelled write may still be applied, so its result is needed to undo it.
@@ -167,8 +174,8 @@ class WaitQueues:
         return candidate
 
     async def _leave(self, context: Context, joined: Candidate) -> None:
-        """Remove a client from the queue of a lock or an election after its call has failed, by
-        deleting its key. `joined` is the state of that key when the call started.
+        """Delete a client's key from the wait queue of a lock or an election, after the client's
+        call has failed. `joined` describes the key as that call wrote it.
         """
         if not joined.predecessor and joined.create_revision < joined.revision:
             return  # an earlier call has made this lease the owner
@@ -181,8 +188,9 @@ class WaitQueues:
     async def next_events(
         self, context: Context, key: bytes, end: bytes, after: int, *, without_puts: bool = False
     ) -> list[WatchEvent]:
-        """Wait for changes of a key range after the revision `after`, and return the first ones.
-        Return an empty list if that part of the history has been compacted.
+        """Wait for a change in the key range from `key` to `end`, and return the first batch of
+        watch events after the revision `after`. Return an empty list if those events have been
+        compacted.
         """
         keyspace, requester, subscriber = context.keyspace, context.requester, _NextEvents()
         key, end = keyspace.stored_range(key, end)
@@ -216,7 +224,9 @@ class WaitQueues:
 def _find(
     queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
 ) -> Candidate | None:
-    """Return the candidate `key` in `queue`, which was read at `revision`, or None."""
+    """Look up a client's `key` in the wait queue of a lock or an election. Return the key's state
+    and its predecessor, or None if the key is missing. `queue` was read at `revision`.
+    """
     predecessor = b""
     for entry in queue:
         if entry.key == key:

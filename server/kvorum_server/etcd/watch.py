@@ -80,7 +80,10 @@ class WatchService:
 
 
 class WatchStream:
-    """One call of ``Watch``. Events are sent from callbacks; tasks do everything that waits."""
+    """Serves one call of etcd's streaming ``Watch`` method, which can carry many watches.
+
+    Events are sent from callbacks. All work that must wait runs in asyncio tasks.
+    """
 
     def __init__(self, service: WatchService, context: Context) -> None:
         self._service = service
@@ -100,7 +103,9 @@ class WatchStream:
         self._error: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def run(self) -> None:
-        """Serve the stream until it is cancelled, or raise the error that ends it."""
+        """Serve this ``Watch`` call until it is cancelled. If an error ends the call, raise that
+        error.
+        """
         jobs = (self._read_requests, self._handle_requests, self._resume_paused, self._tick)
         tasks = [asyncio.create_task(job()) for job in jobs]
         for task in tasks:
@@ -130,7 +135,9 @@ class WatchStream:
     # --- Requests ---
 
     async def _read_requests(self) -> None:
-        """Queue the client's requests. The watches continue after the last one."""
+        """Read and queue the client's requests until the client stops sending. Existing watches
+        keep running after that.
+        """
         while (request := await self._read_request()) is not None:
             await self._requests.put(request)
 
@@ -148,7 +155,9 @@ class WatchStream:
         return EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
 
     async def _handle_requests(self) -> None:
-        """Respond to the requests in order, because clients match new watches by that order."""
+        """Handle the queued watch requests in order of arrival. Clients rely on that order to match
+        each "created" response to its request.
+        """
         while True:
             requests = [await self._requests.get()]
             requests += [self._requests.get_nowait() for _ in range(self._requests.qsize())]
@@ -166,8 +175,8 @@ class WatchStream:
                     self._send_canceled(NO_WATCH, created=True, reason=_reason_of(error))
 
     async def _validate(self, request: Request) -> int | KvorumError:
-        """Return the store's revision for a request that creates a watch, or the reason to reject
-        that request. Return 0 for other requests.
+        """Validate and authorize a request to create a watch. Return the store's current revision
+        if the request is accepted, and otherwise the error. Return 0 for other kinds of request.
         """
         if isinstance(request, KvorumError):
             return request
@@ -299,8 +308,9 @@ class WatchStream:
         return self._context.exchange.can_send(size)
 
     def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
-        """Send a response with the encoded `fields`. Its header has `revision`, or the store's
-        revision if that is 0.
+        """Send a ``WatchResponse`` for the watch `watch_id`. `fields` holds further serialized
+        fields of the response. The header reports `revision`, or the current revision if `revision`
+        is 0.
         """
         response = etcd.WatchResponse(watch_id=watch_id)
         self._context.keyspace.fill_header(response.header, revision)
@@ -321,7 +331,9 @@ class WatchStream:
         self._progress.reported(watcher)
 
     def failed(self, watcher: Watcher, error: KvorumError) -> None:
-        """Cancel `watcher` because of `error`, or end the stream if the client can resume it."""
+        """Cancel the watch `watcher`, which has failed with `error`. If reconnecting can fix the
+        error, end the whole gRPC stream instead, so that the client reconnects.
+        """
         if _ends_stream(error):
             self._end(error)
         elif (
@@ -359,7 +371,9 @@ class WatchStream:
             await asyncio.sleep(RESUME_SECONDS)
 
     async def _tick(self) -> None:
-        """Supervise the watches that other nodes serve, and prepare progress notifications."""
+        """Periodically check the watches whose events come from other nodes, and move them to this
+        node's replica if possible. Also prepare the progress notifications of all watches.
+        """
         is_current = partial(has_current_replica, self._service.node.manager)
         while True:
             await asyncio.sleep(self._config.watch_progress_interval_ms / 2000)
@@ -371,7 +385,9 @@ class WatchStream:
 
 
 def _ends_stream(error: KvorumError) -> bool:
-    """Return whether a client overcomes `error` by opening a new stream."""
+    """Return whether `error` should end the whole watch stream. That applies to UNAVAILABLE and
+    UNAUTHENTICATED, from which a client recovers by opening a new stream.
+    """
     return failure_of(error).status in (Status.UNAVAILABLE, Status.UNAUTHENTICATED)
 
 

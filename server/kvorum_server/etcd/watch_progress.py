@@ -58,7 +58,9 @@ class ProgressRequests:
                 self._respond()
 
     def close(self) -> None:
-        """Discard the pending requests."""
+        """Stop handling the client's pending watch progress requests, without responding to
+        them.
+        """
         self._awaited.clear()
         if self._retry is not None:
             self._retry.cancel()
@@ -72,8 +74,10 @@ class ProgressRequests:
             self._respond()
 
     def _respond(self) -> None:
-        """Respond to the pending progress requests with a revision that all watches have reached.
-        If a watch is still behind or the stream is full, check again later.
+        """Respond to the client's pending watch progress requests. Each response reports a revision
+        that all watches of the stream have reached.
+
+        If a watch is still behind or the stream's send buffer is full, check again later.
         """
         watchers, store_revision = self._watchers.values(), self._keyspace.revision
         for watcher in watchers:

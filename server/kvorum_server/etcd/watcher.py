@@ -54,16 +54,20 @@ class Responder(Protocol):
         ...
 
     def reported(self, watcher: "Watcher") -> None:
-        """Handle a report of the revision up to which the events of `watcher` are complete."""
+        """Notify this stream that the watch `watcher` has learned up to which revision it has
+        received all events.
+        """
         ...
 
     def failed(self, watcher: "Watcher", error: KvorumError) -> None:
-        """Handle the `error` that has ended `watcher`."""
+        """Notify this stream that the watch `watcher` has failed with `error`."""
         ...
 
 
 class Buffers:
-    """Bounds the memory in which the watches of one node collect incomplete revisions."""
+    """Limits the total memory that a node's watches use to buffer events. A watch buffers the
+    events of a revision until all of them have arrived.
+    """
 
     def __init__(self, config: Config) -> None:
         self.response_bytes_max = config.replies_bytes_max // 2
@@ -87,7 +91,8 @@ class Buffers:
 
 
 class Watcher:
-    """Sends the events of one watch to `responder`, in whole revisions.
+    """Sends the events of one etcd watch to the client's gRPC stream. The events of a revision are
+    sent only after all of them have arrived.
 
     While the client does not read, the watch keeps no events. It reads them again from the history.
     """
@@ -132,7 +137,9 @@ class Watcher:
         self.subscription.attach()
 
     def stop(self) -> None:
-        """Stop sending events, and discard the buffered ones so that they are read again later."""
+        """Stop sending watch events, and discard the buffered ones. When the watch resumes, it
+        reads the discarded events from the history again.
+        """
         self._is_attached = self._is_admitted = False
         self.subscription.detach()
         if self._batches:
@@ -169,12 +176,14 @@ class Watcher:
     # --- Subscriber ---
 
     def can_accept(self, size: int) -> bool:
-        """Return True, because capacity is checked only when a response is complete."""
+        """Return True: this watch accepts any batch of events into its buffer. The stream's
+        capacity is checked later, when a response is ready to send.
+        """
         return True
 
     def deliver(self, batch: EventBatch) -> None:
-        """Buffer the events in `batch`. Send the buffered events of earlier revisions, because no
-        more events can arrive for those revisions.
+        """Buffer the watch events in `batch`. Send the buffered events whose revision is older than
+        the first event of `batch`, because those revisions are now complete.
         """
         first_revision = _revision_of(batch.events[0])
         self._batches.append(batch)
@@ -260,7 +269,9 @@ def _revision_of(event: WatchEvent) -> int:
 
 
 def _fragments(batches: list[EventBatch], size_max: int) -> Iterator[bytes]:
-    """Yield the encoded `batches`, joined into parts of at most `size_max` bytes where possible."""
+    """Concatenate the serialized watch events in `batches`, and yield them in chunks of at most
+    `size_max` bytes. A single batch that exceeds that size is not split.
+    """
     part = b""
     for batch in batches:
         if part and len(part) + len(batch.encoded) > size_max:

@@ -143,7 +143,9 @@ def fill_put_response(
 def add_deleted(
     response: etcd.DeleteRangeResponse, result: wire.DeleteRangeResult, keyspace: Keyspace
 ) -> None:
-    """Add the keys that one command has deleted to `response`."""
+    """Add the `result` of one range deletion to etcd's `response`: the number of deleted keys and
+    any previous values.
+    """
     response.deleted += result.deleted
     for item in result.previous:
         keyspace.fill_key_value(response.prev_kvs.add(), item)

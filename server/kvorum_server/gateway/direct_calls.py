@@ -119,7 +119,8 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Send this call's request to the cluster through the client library's `caller`.
+        """Send this gRPC call's request to the cluster. The `caller` argument is the client library
+        object that routes requests to nodes.
 
         `caller` must already have loaded the mapping from keys to partitions.
         """
@@ -253,8 +254,10 @@ class DirectCall(ABC):
         self._submit(caller)
 
     def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
-        """Run the coroutine `step` in a new asyncio task, on behalf of this call's user. Most calls
-        use only callbacks. A call needs a task only if it must await further requests.
+        """Continue serving this gRPC call in a new asyncio task, which runs the given coroutine on
+        behalf of the call's user.
+
+        Most calls use only callbacks. A call needs a task only if it must await further requests.
         """
         requester = self._requester
 
@@ -287,8 +290,8 @@ class DirectRead(DirectCall):
 
     @abstractmethod
     def _decoder(self) -> Decoder[Any]:
-        """Return the decoder that converts the cluster's reply to this read into the argument of
-        ``set_result``.
+        """Return the decoder for the cluster's reply to this read. The client library passes the
+        decoded value to :meth:`set_result`.
         """
 
     @abstractmethod
@@ -370,7 +373,9 @@ class GetCall(DirectRead):
         self._respond(payload_of(result))
 
     def set_result(self, response: Message) -> None:
-        """Handle the `response` to a Get that was sent through the client library."""
+        """Send `response` to the gRPC client. It is the result of a ``Get`` that was forwarded to
+        the cluster through the client library.
+        """
         self._respond(response.SerializeToString())
 
 

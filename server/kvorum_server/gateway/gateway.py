@@ -65,7 +65,10 @@ class LocalNode(Protocol):
 
 
 class DialNode(Protocol):
-    """Opens a stream to another node; see ``NodeDialler.open``."""
+    """A function that opens a stream to the node at `address` and calls the RPC `method` there.
+
+    See ``NodeDialler.open`` for details.
+    """
 
     def __call__(self, address: str, method: str, *, token: str) -> Awaitable[Dialled]: ...
 
@@ -186,8 +189,8 @@ class Gateway:
     # --- Calls ---
 
     def requester(self, caller: RemoteCaller) -> Requester:
-        """Create the ``Requester`` for the authorized client `caller`. It holds the user's identity
-        and the shared objects needed to serve the client's calls.
+        """Return the context for serving an authorized client's calls. The context holds the user's
+        identity and the node's shared resources, such as its request limits.
         """
         # A command's origin is stored in the log, so it is omitted where nothing can use it.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)

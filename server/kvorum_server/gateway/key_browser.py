@@ -40,7 +40,8 @@ def preview(value: bytes) -> Json:
 async def list_keys(
     client: AsyncClient, prefix: bytes, delimiter: bytes, after: bytes, limit: int
 ) -> Json:
-    """Return up to `limit` keys with `prefix` that sort after `prefix + after`, from any replica.
+    """Return up to `limit` keys that start with `prefix` and sort after ``prefix + after``. Any
+    replica may serve the read, so the result may be stale.
 
     Keys that contain `delimiter` after the prefix are combined into one entry, unless `delimiter`
     is empty.

@@ -95,7 +95,9 @@ class LocalRequests:
     def add_query(
         self, request: LocalRequest, key: bytes, query: Query, is_stale: bool, user: Identity | None
     ) -> bool:
-        """Queue a query for `key`. Return False if no replica on this node can serve it."""
+        """Queue a read of `key` for this node's replica of the key's partition. Return False if no
+        replica on this node can serve the read.
+        """
         table = self._table or self._load_table()
         if table is None:
             return False

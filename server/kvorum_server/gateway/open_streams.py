@@ -28,7 +28,9 @@ class Interrupted(Exception):
 
 
 class OpenStreams:
-    """The streaming and blocking calls that a node is serving."""
+    """Tracks a node's long-running gRPC calls, such as watches and lock waits. It interrupts a call
+    whose client is no longer authorized.
+    """
 
     def __init__(self, guard: CallGuard) -> None:
         self._guard = guard
@@ -50,7 +52,8 @@ class OpenStreams:
         *,
         is_endless: bool,
     ) -> Iterator[None]:
-        """Call `interrupt` if `caller` loses access to `method` during the ``with`` block.
+        """Register a running gRPC call for the duration of a ``with`` block. If the client loses
+        its permission to call the RPC `method` meanwhile, run the callback `interrupt`.
 
         A call that `is_endless` is also interrupted when the node stops; raise ClientClosed if the
         node is already stopping.
@@ -74,8 +77,8 @@ class OpenStreams:
         identity: Identity | None,
         serve: Callable[[], Awaitable[None]],
     ) -> None:
-        """Await `serve`, a call that may wait indefinitely. Cancel it and raise Interrupted if the
-        node stops or `caller` loses access to `method`.
+        """Serve a gRPC call that may wait indefinitely, by awaiting ``serve()``. Cancel the call
+        and raise Interrupted if the node stops or the client loses permission for the RPC `method`.
         """
         reasons: list[Error | None] = []
         try:

@@ -27,7 +27,8 @@ ENTRIES_MAX = 10
 
 
 async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:
-    """Return a page of the locks, elections or queues that are in use; `view` is a key of KINDS.
+    """Return a page of the locks, elections or queues that are in use. The `view` argument selects
+    which: ``"locks"``, ``"elections"`` or ``"queues"``.
 
     If `name` is not empty, return only objects with that name. `after` is empty for the first page,
     and otherwise the decoded ``next_base64`` of the previous page.

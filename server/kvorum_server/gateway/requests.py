@@ -140,7 +140,10 @@ def _fill_txn(command: wire.Submission, request: api.TxnRequest) -> None:
 
 
 def check_txn(txn: wire.Txn, depth: int = 1) -> None:
-    """Raise an error for a txn that the client library would not allow."""
+    """Validate `txn` as the client library would. Raise LimitExceeded if it is nested too deeply.
+    Raise InvalidRequest if it has an empty or reserved key, an empty operation or a lease
+    operation.
+    """
     if depth > TXN_DEPTH_MAX:
         raise LimitExceeded(f"txns are nested more than {TXN_DEPTH_MAX} deep")
     keys = [compare.key for compare in txn.compares]

@@ -105,7 +105,7 @@ class Subscriber(Protocol):
         ...
 
     def failed(self, error: KvorumError) -> None:
-        """Handle the `error` that has ended the subscription. No more events follow."""
+        """Notify this subscriber that its watch has failed with `error`. No more events follow."""
         ...
 
 
@@ -129,7 +129,9 @@ class Position:
             self.revision, self.seen, self.to_skip = next_revision, 0, 0
 
     def rewind(self, revision: int) -> None:
-        """Deliver the events from `revision` on again. The subscription must be detached."""
+        """Move the watch's position back, so that events from `revision` on are delivered again.
+        Event delivery must first be stopped with ``Subscription.detach``.
+        """
         self.revision, self.seen, self.to_skip = revision, 0, 0
 
 
@@ -143,7 +145,9 @@ class ProgressListener:
         self.is_waiting = False
 
     def done(self) -> bool:
-        """Return True unless a request for a watch progress notification is pending."""
+        """Return False while a requested watch progress notification has not arrived yet, and True
+        otherwise.
+        """
         return not self.is_waiting
 
     def set_result(self, result: object, /) -> None:
@@ -193,7 +197,9 @@ class Relay:
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Wake the subscription after the watch has failed. :meth:`take` then raises the error."""
+        """Schedule event delivery, because this watch has failed. :meth:`take` raises the error
+        once the buffered events have been consumed.
+        """
         self.set_result(None)
 
     def take(self) -> list[WatchEvent]:
@@ -234,7 +240,7 @@ class Relay:
         self._pump.flush_soon()
 
     def silent_seconds(self) -> float:
-        """Return the time since a node last sent events or progress."""
+        """Return the seconds since this watch last received events or a progress notification."""
         received_at = max(self._woken_at, self._registry.received_at(self._reader))
         return self._pump.loop.time() - received_at
 
@@ -246,7 +252,9 @@ class Relay:
 
 
 class Subscription:
-    """Delivers the changes of the key range `wanted` to `subscriber`. `starts` maps each watched
+    """Watches a key range on one or more partitions, and delivers the events to `subscriber`.
+
+    The `wanted` argument is the watch request with the key range. `starts` maps each watched
     partition to the first revision to deliver.
 
     `on_progress` is for subscribers that need to know where a revision ends. It is called whenever
@@ -303,8 +311,9 @@ class Subscription:
         self._relays.clear()
 
     def request_progress(self) -> None:
-        """Request a progress notification for each watched partition. The replies update
-        ``positions`` and trigger the `on_progress` callback.
+        """Request a progress notification for each watched partition. Each reply updates the
+        revision that the watch has reached in that partition, and triggers the `on_progress`
+        callback.
 
         Do nothing while event delivery is stopped by :meth:`detach`.
         """

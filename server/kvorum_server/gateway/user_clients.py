@@ -40,8 +40,8 @@ class UserClients:
         self._is_closed = False
 
     def get(self, key: ClientKey, identity: Identity | None) -> NodeClient:
-        """Return the client for the user `identity` from the cache entry `key`, creating it if
-        needed.
+        """Return the cached client that sends requests as the user `identity`, and create it if
+        needed. `key` identifies that user in the cache.
 
         An idle client may be closed at the next ``await``. Raise ClientClosed if the user has no
         client yet and the node is stopping.
