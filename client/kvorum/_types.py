@@ -150,7 +150,9 @@ class LevelEntry:
 
     @property
     def is_prefix(self) -> bool:
-        """Whether the entry is a common prefix, which can be listed like a subdirectory."""
+        """Whether this entry of a key listing is a prefix shared by several keys, like a
+        subdirectory, rather than a single key.
+        """
         return self.item is None
 
 
@@ -205,7 +207,7 @@ class DeleteRangeResult:
 
 @dataclass(frozen=True, slots=True)
 class ScanResult:
-    """The result of a `Scan` in a txn.
+    """The result of a `Scan` (range read) operation inside an `AsyncClient.txn` request.
 
     Part of `TxnResult`; users do not construct it.
 
@@ -235,7 +237,7 @@ OperationResult: TypeAlias = Union[
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """The result of a txn.
+    """The result of `AsyncClient.txn`, an atomic if/then/else request like etcd's Txn.
 
     Returned by `AsyncClient.txn`; users do not construct it.
 
@@ -614,7 +616,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class StateComparison:
-    """The result of comparing the states of one group's replicas.
+    """The result of checking whether all replicas of one Raft group hold the same data.
 
     Returned by `AsyncClient.compare_states`; users do not construct it.
 

@@ -13,8 +13,11 @@ FILE = "lost-nodes.json"
 
 
 def write_lost_nodes(data: Path, names: Iterable[str]) -> None:
-    """Record in the data directory `data` that a recovery excluded the nodes `names` from the
-    cluster. Ignore write errors, so that a full disk cannot make the recovery fail.
+    """Write the file that lists the nodes that ``kvorum-server recover`` has excluded from the
+    cluster.
+
+    `data` is the data directory. Write errors are ignored, so that a full disk cannot make the
+    recovery fail.
     """
     with contextlib.suppress(OSError):
         (data / FILE).write_text(json.dumps({"lost": sorted(names)}) + "\n", encoding="utf-8")
@@ -31,7 +34,10 @@ def read_lost_nodes(data: Path) -> frozenset[str]:
 
 
 def forget_lost_nodes(data: Path) -> None:
-    """Delete the file in the data directory `data` that lists the nodes excluded by a recovery.
-    Call this once the list has been processed, so that their names can be reused.
+    """Delete the file that lists the nodes that ``kvorum-server recover`` has excluded from the
+    cluster.
+
+    `data` is the data directory. Call this once the list has been processed, so that the node names
+    can be reused.
     """
     (data / FILE).unlink(missing_ok=True)

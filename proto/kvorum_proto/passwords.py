@@ -27,7 +27,7 @@ def hash_password(password: str) -> PasswordHash:
 
 
 def verify_password(password: str, known: PasswordHash) -> bool:
-    """Return whether `password` matches the hash `known`."""
+    """Return whether `password` matches a stored password hash."""
     return hmac.compare_digest(_derive(password, known), known.hash)
 
 

@@ -11,16 +11,17 @@ NAME_BYTES_MAX = 100
 
 
 def claim_of(user: str) -> str:
-    """Return the string that a client sends instead of a login token to state that it is `user`.
+    """Encode a user name as the string that a client sends while it has no login token.
 
-    The string is not proof of identity.
+    The string is not proof of identity. If auth is enabled, the node checks that the client's
+    certificate names the same user.
     """
     return PREFIX + user.encode()[:NAME_BYTES_MAX].hex()
 
 
 def claimed_user(token: str) -> str | None:
-    """Return the user name in a string that a client sent instead of a login token (see
-    `claim_of`). Return None for any other token.
+    """Return the user name encoded in `token`, or None if `token` does not encode one. A client
+    that has no login token sends its encoded user name instead.
 
     >>> claimed_user(claim_of("Zoë B")), claimed_user("AQAA"), claimed_user("user.x")
     ('Zoë B', None, None)

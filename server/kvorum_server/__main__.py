@@ -51,7 +51,9 @@ def _require_extra() -> None:
 
 
 def serve(config: Config, warnings: Sequence[str] = ()) -> int:
-    """Log `warnings`, run a node until it shuts down, and return its exit code."""
+    """Run a node until it shuts down, and return the process exit code. `warnings` are messages
+    about the configuration to log at startup.
+    """
     # gRPC's log lines only duplicate what the node logs itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     # These modules need the `server` extra, which `main` has checked by now.

@@ -23,8 +23,10 @@ _log = logging.getLogger("kvorum")
 async def run_while_leading(
     election: Election, value: Bytes, function: Callable[[Leadership], Awaitable[T]]
 ) -> T:
-    """Win `election` as `value`, and return the result of `function`. If the leadership is lost or
-    the cluster is unavailable first, campaign again and call `function` again.
+    """Call `function` once this client has won `election`, and return the function's result.
+
+    `value` is published as the leader's value. If the leadership is lost or the cluster becomes
+    unavailable before the function returns, campaign again and call the function again.
     """
     while True:
         leadership, has_started = election.campaign(value), False
@@ -46,8 +48,10 @@ async def run_while_leading(
 async def _run_in_own_task(
     function: Callable[[Leadership], Awaitable[T]], leadership: Leadership
 ) -> T:
-    """Return the result of `function(leadership)`. If cancelled, cancel the function, wait for it,
-    and raise `CancelledError` even if an outage has replaced that exception in the function.
+    """Run `function(leadership)` in a new task, and return the result.
+
+    If the calling task is cancelled, cancel the new task and wait for it. Then raise
+    `CancelledError`, even if the new task failed with a cluster outage or a lost lease.
     """
     task = asyncio.ensure_future(function(leadership))
     try:
@@ -71,8 +75,8 @@ def _ungrouped(error: BaseException) -> list[BaseException]:
 
 
 def interrupt_behind(error: BaseException) -> BaseException | None:
-    """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when the outage `error`
-    was raised. Return None if there was none, or if `error` is not an outage or a lost lease.
+    """Return the `KeyboardInterrupt` or `SystemExit` in the `__context__` chain of `error`, or None
+    if there is none. Only errors that report a cluster outage or a lost lease are searched.
     """
     context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):

@@ -108,7 +108,7 @@ class Lock:
         return self._guard.lost
 
     async def holder(self, *, timeout: Duration | None = None) -> Participant | None:
-        """Return the current holder, which may be the caller.
+        """Return the client that currently holds this lock, which may be this client.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
@@ -180,9 +180,11 @@ class Lock:
         return self._try_reenter() or await self._take(None)
 
     def _try_reenter(self) -> bool:
-        """Re-enter a reentrant lock that the caller holds, and return whether that happened.
+        """Acquire this lock again if it is reentrant and the current task or thread already holds
+        it. Return whether the lock was acquired again.
 
-        Raises `LockLost` if the caller's hold was lost, because it would otherwise wait for itself.
+        Raises `LockLost` if the lock was lost meanwhile, because the task or thread would otherwise
+        wait for itself.
         """
         hold = self._client.holds.get((self._queue.prefix, current_owner()))
         if hold is None or not (self._reentrant or hold in self._entered):
@@ -197,8 +199,10 @@ class Lock:
         return self._reentrant
 
     def _enter(self, hold: Hold) -> None:
-        """Record that the current task or thread has acquired this lock, or has re-entered it.
-        Increment the nesting count in `hold`, and start monitoring a new acquisition for loss.
+        """Record that the current task or thread has acquired or re-entered this lock.
+
+        `hold` describes the acquisition; its nesting count is incremented. For a new acquisition,
+        start monitoring whether the lock is lost.
         """
         hold.depth += 1
         if hold not in self._entered:
@@ -208,15 +212,18 @@ class Lock:
         self._entered.append(hold)
 
     def _lose(self, contender: Contender, reason: str) -> None:
-        """Handle the loss of the lease of `contender`, an entry in the lock's wait queue. Report
-        the lock as lost if that entry is the current acquisition; ignore entries of earlier ones.
+        """Report this lock as lost if the lease that just ended belongs to the current acquisition.
+
+        `contender` is the wait queue entry that had the lease. Entries of earlier acquisitions are
+        ignored.
         """
         if self._guarded is not None and self._guarded.contender is contender:
             self._guard.lose(reason)
 
     async def _take(self, begin: Begin | None) -> bool:
-        """Acquire the lock, and return whether that succeeded. First take an in-process lock that
-        excludes the other users of this object, then take the lock in the cluster.
+        """Acquire the lock, and return whether that succeeded. Tasks that share this `Lock` object
+        first queue on an in-process lock, so only one of them at a time requests the lock from the
+        cluster.
 
         `begin` is called before waiting for others. If it is None, the method does not wait.
         """

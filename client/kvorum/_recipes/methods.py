@@ -70,7 +70,8 @@ class RecipeMethods(KeyValue):
         return await Optimistic(self._recipes, key, attempts_max).update(function, timeout=timeout)
 
     def optimistic(self, key: Bytes, *, attempts_max: int = ATTEMPTS_MAX) -> Optimistic:
-        """Create an object that updates one key like `update` and counts the conflicts.
+        """Create an object that updates one key like `AsyncClient.update`, and counts how often a
+        concurrent write forces a retry.
 
         Args:
             key: The key.

@@ -33,7 +33,9 @@ class Mirror(dict[bytes, bytes]):
 async def read_state(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0, timeout: Duration | None = None
 ) -> Mirror:
-    """Read a snapshot of the keys under `prefix`. A `limit` of 0 reads all keys."""
+    """Read the keys under `prefix` and their values, all at one revision. `limit` is the maximum
+    number of keys; 0 means no limit.
+    """
     while True:
         with suppress(Compacted):  # compacted between two pages; restart
             return await _read(client, prefix, limit, timeout)
@@ -106,8 +108,8 @@ async def _reread(client: RecipeClient, prefix: RecipeKey, limit: int) -> Mirror
 async def until_deleted(
     client: RecipeClient, first: bytes, last: bytes, revision: int, *, count: int = 1
 ) -> bool:
-    """Wait until `count` keys in the inclusive range from `first` to `last` are deleted after
-    `revision`.
+    """Wait for deletions in the key range `[first, last]`, and return True once there have been
+    `count` of them. Only deletions after `revision` are counted.
 
     Return False if the history was compacted; the caller must then read the range again.
     """

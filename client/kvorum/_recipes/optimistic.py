@@ -57,7 +57,9 @@ class Optimistic:
 
     @property
     def attempts(self) -> int:
-        """The number of writes attempted by all updates through this object."""
+        """The total number of compare-and-set writes that this object's `update` calls have
+        attempted, including those that failed.
+        """
         return self._attempts
 
     @property
@@ -141,9 +143,10 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Store `value` under the key with compare-and-set, and return the new `Item`. Raise
-        `Conflict` if the key no longer matches `turn.item`, its last known state. The key keeps its
-        lease.
+        """Write `value` to the key with compare-and-set, and return the new `Item`. The key keeps
+        its lease.
+
+        `turn.item` is the key's last known state. Raise `Conflict` if the key has changed since.
         """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease

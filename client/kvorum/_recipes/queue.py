@@ -90,10 +90,10 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Assign the unclaimed jobs of a queue to its waiting consumers in FIFO order, and return the
-    result for the consumer whose key is `consumer`.
+    """Return the id of the job that one waiting consumer of a job queue should claim. Also return
+    the keys of the consumers that have waited longer.
 
-    The result is the id of its job, and the keys of the consumers that have waited longer.
+    `consumer` is the key under which that consumer is registered.
 
     `lines` has the queue's keys for waiting consumers, jobs and claims on jobs.
 
@@ -368,9 +368,11 @@ class Queue:
         return taken
 
     async def _wait(self, contender: Contender, begin: Begin) -> Taken | None:
-        """Wait until this queue has an unclaimed job for this client, then claim the job and return
-        it. `contender` is the client's registration as a waiting consumer. Return None if that
-        registration is deleted first.
+        """Wait until a job in this queue is available to this client, then claim and return the
+        job.
+
+        `contender` is this client's entry in the list of waiting consumers. Return None if that
+        entry is deleted first.
 
         `begin` is called when no job is available yet.
         """
@@ -401,8 +403,10 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Atomically assign the job with the id `job` to this client, so that no other consumer
-        gets it, and return the job. `contender` is the client's registration as a waiting consumer.
+        """Atomically assign a job to this client, so that no other consumer receives it. Return the
+        job.
+
+        `job` is the job's id. `contender` is this client's entry in the list of waiting consumers.
 
         Return None if the job is finished or already claimed, or if the consumer's key was deleted.
 
@@ -431,8 +435,8 @@ class Queue:
         return Taken(contender, answer.revision, job, payload.value, deliveries)
 
     async def _finish(self, taken: Taken) -> bool:
-        """Delete the completed job `taken` from the queue, and return True. If this consumer's
-        claim on the job was lost, delete nothing and return False.
+        """Delete a completed job from the queue, and return True. If this consumer has lost its
+        claim on the job, delete nothing and return False.
         """
         keys, job, kept_lease = self._keys, taken.job, taken.contender.kept_lease
         batch = CommandBatch()

@@ -104,7 +104,9 @@ class View(Mapping[bytes, Item]):
         self._notify()
 
     async def _follow(self) -> None:
-        """Apply watch events, reloading the range after a compaction."""
+        """Keep the view's cached items up to date by applying watch events. If the required events
+        were compacted, read the whole key range again.
+        """
         try:
             while not self._is_closed:
                 try:
@@ -274,8 +276,10 @@ class View(Mapping[bytes, Item]):
 
 
 class KeyWithItem(bytes):
-    """A key returned by `BlockingView.keys`. Its `item` attribute has the value and metadata that
-    the key had when `keys` was called.
+    """A key that also carries its value and metadata, in the `item` attribute.
+
+    `BlockingView.keys` returns such keys, so that `dict(view)` is a consistent snapshot even if the
+    view changes meanwhile.
     """
 
     item: Item

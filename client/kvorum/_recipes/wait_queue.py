@@ -42,8 +42,8 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Acquire a lock or a semaphore permit: join its wait queue, and wait for this client's
-        turn. Return the `Contender` that represents this client in the queue.
+        """Join the wait queue of a lock or semaphore, and wait until this client holds the lock or
+        a permit. Return this client's entry in the queue.
 
         If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
         that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
@@ -69,7 +69,9 @@ class WaitQueue:
                 return contender
 
     async def head(self, timeout: Duration | None) -> Participant | None:
-        """Return the first client in the wait queue, which holds the lock; None if it is empty."""
+        """Return the client that holds the lock, which is the first one in the wait queue. Return
+        None if the queue is empty.
+        """
         mirrors = [
             await read_state(self._client, RecipeKey(prefix), limit=1, timeout=timeout)
             for prefix in dict.fromkeys((self.prefix, *self._behind))
@@ -128,8 +130,8 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Return the keys directly ahead of the entry `contender` in the wait queue, and the
-        revision at which they were read.
+        """Read the keys of the clients directly ahead of this client in the wait queue. Return
+        those keys and the revision of the read. `contender` is this client's entry in the queue.
 
         This also reads the contender's own key, because a paused client may have lost its lease.
         """

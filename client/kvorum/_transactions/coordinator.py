@@ -151,8 +151,8 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return an abort command for this transaction, to be sent if the client gives up during
-        the commit.
+        """Return the command that aborts this transaction. The client sends this command if it
+        gives up during the commit.
 
         The command goes to the primary group, which records whether the transaction committed.
 
@@ -196,8 +196,8 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle `response`, the cluster's report on whether this transaction committed. Raise an
-        error if the transaction was aborted or its outcome stays unknown.
+        """Finish the commit if `response` reports that this transaction committed. Otherwise
+        schedule one more query for the outcome, or raise an error if this was the last query.
 
         The client requests this report from the primary group if its commit request got no
         response.
@@ -235,7 +235,8 @@ class Coordinator:
 
 
 def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """Convert one Raft group's record of a transaction to a `TransactionInfo`.
+    """Convert one Raft group's protobuf status report for a transaction to the public
+    `TransactionInfo` class.
 
     `log_time` is the current time of the group that decides the transaction.
     """

@@ -50,8 +50,10 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request that locks the keys that a transaction has read in one Raft group, even if
-    their values have changed since. `part` has the transaction's operations in that group.
+    """Return a request that locks a transaction's read keys in one Raft group, without checking
+    whether their values have changed.
+
+    `part` has the transaction's reads and writes in that group.
 
     The request does not check the keys' revisions. The key counts of its ranges are still
     validated.

@@ -64,8 +64,8 @@ async def global_read_lock(
 
 
 async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:
-    """Measure commit latency: commit a no-op command in each of `groups` concurrently, and return
-    the seconds until all have finished.
+    """Commit a no-op command in several Raft groups concurrently, and return the elapsed seconds.
+    This measures the commit latency.
     """
     loop = asyncio.get_running_loop()
     started_at, calls = loop.time(), []
@@ -84,8 +84,10 @@ async def lock(
     timeout: float,
     hold_seconds: float = HOLD_SECONDS_MIN,
 ) -> Answers:
-    """Send each group its lock request from `messages`, and return the response or error of each
-    group. Retry for a short time in groups where another transaction holds a conflicting lock.
+    """Send a lock request to several Raft groups, and return each group's response or error.
+
+    `messages` maps each group to its request. If another transaction holds a conflicting lock in a
+    group, retry in that group for a short time.
 
     The other groups keep their locks for `hold_seconds`; retries use less than half of that.
     """

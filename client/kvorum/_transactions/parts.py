@@ -57,8 +57,8 @@ def sum_of(value: bytes | None, increment: Increment) -> bytes:
 
 
 def combined(earlier: Write | None, later: Write) -> Write:
-    """Return one write that has the same effect as the write `earlier` followed by the write
-    `later` to the same key. If `earlier` is None, return `later`.
+    """Merge two successive writes to the same key into one write with the same effect. If `earlier`
+    is None, return `later` unchanged.
 
     >>> combined(Put("n", b"1"), Increment("n", 2))
     Put(key='n', value=b'3', previous=False, lease=None, ttl=None)
@@ -87,8 +87,8 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """Predict the item that `key` will have once the operation `write` is committed. Return None if
-    `write` is a delete.
+    """Predict the value of `key` after a buffered put, increment or delete is committed. Return the
+    value as an `Item`, or None for a delete.
 
     `present` is the key's current item. The revisions and the version of the result are 0.
     """
@@ -165,17 +165,20 @@ class Parts:
         return self._revisions.get(group, 0)
 
     def agree(self, group: int, revision: int) -> bool:
-        """Return whether `revision` is the revision at which this transaction reads from the Raft
-        group `group`. The first call for each group sets that revision and returns True.
+        """Check that all of this transaction's reads from one Raft group use the same revision.
+
+        The first call for a `group` stores `revision` and returns True. Later calls return whether
+        `revision` equals the stored one.
 
         Two concurrent first reads can return different revisions; the later one is then retried.
         """
         return self._revisions.setdefault(group, revision) == revision
 
     def remember(self, key: bytes, item: Item | None) -> Item | None:
-        """Record that the transaction read `item` (None if absent) for `key`, so that the commit
-        can detect a conflict. Return the item as modified by the transaction's own uncommitted
-        writes.
+        """Record a read of `key`, so that the commit can detect a conflict. `item` is the result of
+        the read, or None if the key is absent.
+
+        Return `item` with the transaction's buffered write to that key applied, if there is one.
         """
         self._reads[key] = 0 if item is None else item.mod_revision
         write = self.writes.get(key)
@@ -188,8 +191,10 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """Yield the pages of a range scan with this transaction's uncommitted writes applied.
-        `pages` has the items read from the cluster. Stop after `limit` items; 0 means no limit.
+        """Yield the pages of a range scan, with this transaction's uncommitted writes applied.
+
+        `pages` supplies the items as read from the cluster. `limit` is the maximum number of items
+        to yield; 0 means no limit.
 
         Writes made after the first page are not included. An item joins the read set only when the
         caller consumes it.
@@ -224,8 +229,8 @@ class Parts:
     # --- Writing ---
 
     def write(self, key: bytes, write: Write) -> None:
-        """Buffer the operation `write` on `key` until the transaction commits. If a write to `key`
-        is already buffered, combine the two into one.
+        """Buffer a put, delete or increment of `key` until the transaction commits. Merge it with
+        any earlier buffered write to the same key.
         """
         self.writes[key] = combined(self.writes.get(key), write)
 

@@ -36,14 +36,16 @@ class Reservation:
         """A transaction uses the reservation by starting its number with this."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether this reservation covers exactly the keys that a transaction reads and
-        writes. `parts` has the transaction's reads and writes for each group.
+        """Return whether the reserved keys are exactly the keys that a transaction reads and
+        writes. Keys are reserved to make competing transactions wait.
+
+        `parts` has the transaction's reads and writes for each Raft group.
         """
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction has read exactly the same keys as when this key reservation
-        was made for it. Return False if it has read no keys.
+        """Return whether a transaction's latest attempt has read the same keys as the earlier
+        attempt for which keys were reserved. Return False if the latest attempt has read no keys.
 
         A reservation makes competing transactions wait, so that a retry can commit.
 
@@ -53,10 +55,12 @@ class Reservation:
         return bool(reads) and reads == _reads_of(self._parts)
 
     async def acquire(self, hold_seconds: float, deadline: float) -> bool:
-        """Wait until the keys are reserved in every group, and return True. Return False if
-        `deadline` passes first, a request fails, or the cluster does not support reservations.
+        """Reserve a transaction's keys in all of their Raft groups, so that competing transactions
+        wait. Return True once every group has granted the reservation.
 
-        Each group keeps it for `hold_seconds`. `deadline` is a time of the event loop.
+        Return False if `deadline` passes first, a request fails, or the cluster does not support
+        reservations. Each group keeps the reservation for `hold_seconds`. `deadline` is a time of
+        the event loop.
         """
         if not self._is_supported:
             return False
@@ -97,8 +101,11 @@ class Reservation:
         return False
 
     def announce(self, hold_seconds: float) -> None:
-        """Ask every group to reserve this transaction's keys for `hold_seconds`, without waiting
-        for the responses. Do nothing if the cluster does not support reservations.
+        """Ask the Raft groups to reserve this transaction's keys, so that competing transactions
+        wait. Do not wait for the responses.
+
+        Each group keeps the reservation for `hold_seconds`. Do nothing if the cluster does not
+        support reservations.
         """
         if self._is_supported:
             self._requested.update(self._parts)
@@ -145,7 +152,7 @@ def _reads_of(parts: Mapping[int, TransactionPart]) -> list[object]:
 
 
 def _keys_only(parts: Mapping[int, TransactionPart]) -> dict[int, TransactionPart]:
-    """Return a copy of a transaction's operations that keeps only their keys and key ranges,
+    """Return a copy of a transaction's reads and writes that has only the keys and key ranges,
     without values or revisions.
 
     `parts` has the operations by Raft group. The result is ordered by group.

@@ -55,9 +55,11 @@ class Retries:
         return is_supported and self._may_reserve and self._overruns < OVERRUNS_MAX
 
     async def wait(self, parts: Mapping[int, TransactionPart], error: KvorumError) -> bool:
-        """Wait before retrying a transaction that failed with `error`. The wait lasts for a random
-        delay, or until the transaction's keys are reserved. Return whether there is time for
-        another attempt.
+        """Wait before retrying a transaction that failed with `error`. Return whether there is time
+        for another attempt.
+
+        Either sleep for a random delay, or wait until the cluster has reserved the transaction's
+        keys. A reservation makes competing transactions wait.
 
         `parts` is what the failed attempt has read and written, if it got as far as the commit.
         """
@@ -102,8 +104,8 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release this transaction's key reservation, if it has one, so that competing transactions
-        no longer wait for it.
+        """Release any keys that were reserved for this transaction's retries, so that competing
+        transactions can use those keys again.
         """
         if self._reservation is not None:
             self._reservation.release()

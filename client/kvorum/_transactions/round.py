@@ -45,8 +45,10 @@ async def new_identity(
 
 
 def send_last_message(caller: Caller, primary: int, last_message: Submission | None) -> None:
-    """Send `last_message`, a transaction's final commit or abort command, to the group `primary`,
-    which records the outcome. Do not wait for the response. Do nothing if `last_message` is None.
+    """Send a transaction's final commit or abort command, without waiting for the response.
+
+    `primary` is the Raft group that records the transaction's outcome. Do nothing if `last_message`
+    is None.
     """
     if last_message is not None:
         caller.send_and_forget(caller.dispatcher.route(primary), last_message, DECIDED)
@@ -84,8 +86,8 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for `call`, a transaction's prepare or commit request that failed
-    with `failure`. This is normally `failure` itself.
+    """Return the error to report for a transaction's failed prepare or commit request. The result
+    is `failure`, the original error, unless the request was sent more than once.
 
     If the request was resent, an earlier copy may have been applied. An abort then becomes an
     unknown outcome, and `Locked` becomes `MaybePrepared`.

@@ -137,8 +137,9 @@ class Transaction:
 
     @property
     def _timeout(self) -> float:
-        """The timeout in seconds for this transaction's next request. If the transaction is retried
-        automatically, this is the time left until the deadline for all attempts.
+        """The timeout in seconds for this transaction's next request. With automatic retries, this
+        is the time left for all attempts together. Otherwise it is the transaction's configured
+        timeout.
         """
         if self._retries is None:
             return self._timeout_max
@@ -357,9 +358,11 @@ class Transaction:
                 retries.close()
 
     async def _end(self, retries: Retries) -> None:
-        """Finish the transaction: commit its writes or, if it is read-only, verify that its reads
-        are consistent. If another transaction has locked a key, wait and retry where that can
-        succeed.
+        """Commit the transaction's writes. For a read-only transaction, verify instead that the
+        reads are consistent.
+
+        If another transaction has locked a key, wait and retry. Raise `Locked` instead if time runs
+        out, or if the whole transaction should run again with fresh reads.
         """
         loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))

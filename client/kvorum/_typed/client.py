@@ -92,8 +92,10 @@ class TypedClient(Generic[T]):
         keep_ttl: bool | None = None,
         timeout: Duration | None = None,
     ) -> PutResult:
-        """Store `value` only if `key` is unchanged since it was read as the item `expected`, or is
-        absent if `expected` is None. The other arguments are as in `AsyncClient.compare_and_set`.
+        """Store `value` only if `key` has not changed since it was read.
+
+        `expected` is the item that the read returned, or None to require that the key is absent.
+        The other arguments are as in `AsyncClient.compare_and_set`.
 
         Returns:
             The revision of the write.

@@ -102,7 +102,9 @@ class TypedItem(Generic[T]):
 
 
 def typed_item(raw: Item | None, codec: Codec[T]) -> TypedItem[T] | None:
-    """Return the item `raw` with a value that `codec` decodes, or None if `raw` is None."""
+    """Wrap an `Item` in a `TypedItem`, which decodes the value with `codec`. Return None if `raw`
+    is None.
+    """
     return None if raw is None else TypedItem(raw, codec)
 
 

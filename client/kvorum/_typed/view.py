@@ -95,7 +95,8 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         await self._view.wait_for(revision, timeout=timeout)
 
     def changes(self) -> AsyncIterator[int]:
-        """Iterate over the view's revision: immediately, and then after each change.
+        """Yield the view's current revision number immediately, and then the new revision number
+        after each change to the view.
 
         Example::
 
@@ -133,7 +134,8 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
         return len(self._original)
 
     def keys(self) -> KeysView[bytes]:
-        """Return a snapshot of the keys in this view, with which `dict(view)` is consistent.
+        """Return a snapshot of the keys in this view. Each key carries its item, so `dict(view)` is
+        a consistent snapshot even if the view changes meanwhile.
 
         Example::
 

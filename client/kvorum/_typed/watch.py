@@ -79,7 +79,9 @@ class TypedWatch(Generic[T]):
 
     @property
     def places(self) -> dict[int, int]:
-        """The position of this watch. Pass it as `from_revision` to resume in a new watch."""
+        """A dict from each watched Raft group to the revision at which this watch would resume.
+        Pass the dict as `from_revision` to a new watch to continue from there.
+        """
         return self._watch.places
 
     @property

@@ -22,7 +22,9 @@ class IsolatedAsyncClient(AsyncClient):
 
 
 class IsolatedClient(Client):
-    """A blocking `Client` that ignores environment variables. It wraps and owns `client`."""
+    """A blocking `Client` that ignores environment variables. It wraps an asyncio client; closing
+    the wrapper closes both.
+    """
 
     def __init__(self, client: IsolatedAsyncClient) -> None:
         Blocking.__init__(self, client, LoopThread(client._caller.connections, client.close))
@@ -38,7 +40,9 @@ def probe_client(endpoints: str, timeout: float) -> Client:
 
 
 def close_from_sync_code(client: AsyncClient) -> None:
-    """Close `client` from synchronous code, on the event loop that it last used if that is open."""
+    """Close an asyncio client from synchronous code. Use the client's most recent event loop, or a
+    temporary loop if that one is closed.
+    """
     connections = client._caller.connections
     pump = connections._pump or connections._watch_pump
     if pump is None or pump.loop.is_closed():

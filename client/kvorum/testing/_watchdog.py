@@ -20,7 +20,8 @@ POLL_SECONDS = 0.2
 
 @contextmanager
 def watchdog(directory: Path) -> Iterator[int]:
-    """Run a watchdog process during a `with` block, and yield the ID of its process group.
+    """Run a helper process during a `with` block, to clean up a test cluster if the current process
+    dies. Yield the helper's process group ID.
 
     Every process in that group is killed when the block ends. If the current process dies inside
     the block, the watchdog kills them and also deletes `directory`.
@@ -38,7 +39,9 @@ def watchdog(directory: Path) -> Iterator[int]:
 
 
 def _clean_up_after(parent: int, directory: str) -> None:
-    """Wait until the process `parent` ends, then kill this process group and delete `directory`."""
+    """Wait until the parent process exits, then kill the current process group and delete
+    `directory`. `parent` is the parent's process ID.
+    """
     # When the parent dies, the kernel sends SIGHUP to the group if a node in it is paused.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     # The pipe alone is not enough, because a forked child of the parent may keep it open.

@@ -40,8 +40,8 @@ class SanPattern:
     suffix: str
 
     def user_in(self, kind: str, value: str) -> str:
-        """Return the user name in a certificate's subject alternative name (SAN), or an empty
-        string if the SAN does not match this pattern.
+        """Extract a user name from one subject alternative name (SAN) of a certificate. Return an
+        empty string unless the SAN has the type, prefix and suffix that this pattern requires.
         """
         value = value.lower() if kind == "DNS" else value
         if kind != self.kind or not value.startswith(self.prefix):
@@ -107,9 +107,10 @@ def node_host(name: str) -> str:
 
 
 def names_in(certificate: Mapping[str, Any] | None, patterns: Sequence[SanPattern] = ()) -> Names:
-    """Return the node name or user name in `certificate`, a result of ``getpeercert()``. A user
-    name comes from the first of `patterns` that matches a subject alternative name, or else from
-    the common name.
+    """Return the node name or user name in `certificate`, a result of ``getpeercert()``.
+
+    `patterns` describe how to extract a user name from a subject alternative name. The first
+    pattern that matches is used. If none matches, the user name is the certificate's common name.
 
     >>> names_in({"subjectAltName": (("DNS", "db1"), ("DNS", "n1.node.kvorum.internal"))})
     Names(node='n1', user='')

@@ -31,7 +31,9 @@ NAME_LENGTH_MAX = 253
 
 @dataclass(frozen=True, slots=True)
 class DnsName:
-    """A DNS name that resolves to nodes. `server` is a resolver's host:port, or "" for default."""
+    """A DNS name that resolves to the addresses of cluster nodes. `server` is the ``host:port`` of
+    the DNS server to query, or "" to use the system's resolver.
+    """
 
     kind: Literal["dns", "srv"]
     name: str
@@ -50,7 +52,9 @@ Endpoint: TypeAlias = str | DnsName
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A resolved host:port address. The other fields are set only for SRV records."""
+    """A ``host:port`` address from a DNS lookup. The priority, weight and target are set only for
+    SRV records.
+    """
 
     address: str
     priority: int = 0

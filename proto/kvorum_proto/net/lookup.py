@@ -32,7 +32,8 @@ Hosts = tuple[tuple[str, ...], float]
 
 
 async def look_up(name: DnsName) -> Answer:
-    """Resolve `name` and return its addresses or the error.
+    """Resolve a DNS name. Return an `Answer` with the addresses, or with an error message if the
+    lookup failed.
 
     Query the endpoint's DNS server if it has one, and otherwise the system's servers with its
     search list. If these do not know the name, fall back to ``getaddrinfo``, which also reads the

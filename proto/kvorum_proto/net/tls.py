@@ -54,7 +54,8 @@ class TlsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """The paths of the PEM files.
+    """The paths of the PEM files for TLS: the CA certificate, this program's certificate and its
+    private key.
 
     `ca` verifies peers; if empty, the system's CAs are used. `certificate` and `key` identify this
     program and are optional for a client.
@@ -132,7 +133,9 @@ class Tls:
         return self._loaded.client
 
     def client_of_any_host(self) -> ssl.SSLContext:
-        """Return a client context without host name checks; the caller verifies the peer's name."""
+        """Return an `SSLContext` for outgoing connections that does not check the peer's host name.
+        The calling code must verify the name in the peer's certificate.
+        """
         self._reload_if_changed()
         assert self._loaded.any_host is not None, "a node has a certificate"
         return self._loaded.any_host

@@ -237,7 +237,8 @@ def _chain(before: bytes, head: bytes, payload: bytes) -> bytes:
 
 
 class BackupWriter:
-    """Writes a backup sequentially through `write`. `size_bytes` counts the bytes written.
+    """Writes a backup file from start to end, passing the bytes to a callback. The `size_bytes`
+    attribute counts the bytes written.
 
     A backup contains items with their revisions, and leases. It deliberately omits sessions (the
     original cluster may still be serving them), old versions of keys, and node state such as logs,
@@ -339,8 +340,8 @@ class BackupReader:
 
     @property
     def counts(self) -> tuple[BackupCount, ...]:
-        """The numbers of items and bytes of each Raft group that has been read from the backup so
-        far.
+        """The item and byte counts of the backup data read so far, with one entry per Raft
+        group.
         """
         return tuple(self._counts)
 
@@ -483,7 +484,8 @@ class BackupContents:
 def verify_backup(
     file: BinaryIO, name: str, progress: Callable[[BackupReader], None] | None = None
 ) -> BackupContents:
-    """Verify a whole file and return its summary, calling `progress` after each block.
+    """Verify a whole backup file, and return a summary of its contents. The `progress` callback is
+    called after each block of the file.
 
     Raise NotABackup, NewerBackup or CorruptBackup if it is invalid.
     """

@@ -132,10 +132,10 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Open a gRPC channel to `address`, and return `(channel, names)`.
+    """Open a gRPC channel to `address`. Return the channel and a `Names` object, which may hold the
+    node name from the server's TLS certificate.
 
-    `names` has the node name from the server's TLS certificate if `server_name` is ANY_NODE, which
-    accepts any node of the cluster. Otherwise `names` is empty.
+    The node name is set only if `server_name` is ANY_NODE, which accepts any node of the cluster.
     """
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name

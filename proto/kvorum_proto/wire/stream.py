@@ -315,9 +315,10 @@ class Stream(asyncio.Protocol):
             self._discard_bytes = head & ~END
 
     def _hang_up(self) -> None:
-        """Close the socket and discard unparsed input. Called when more data follows the
-        end-of-stream marker of the peer; a peer that cannot half-close its socket (TLS) signals its
-        disconnect this way.
+        """Close the socket and discard unparsed input.
+
+        This is called when the peer sends more data after its end-of-stream marker. A TLS peer
+        signals its disconnect that way, because it cannot half-close its socket.
         """
         self._received.clear()
         if not self._transport.is_closing():
@@ -344,8 +345,8 @@ class Stream(asyncio.Protocol):
             self._broken = reason, status
 
     def _reject(self, reason: str) -> None:
-        """Fail the stream because the peer sent an oversized frame. Send `reason` to the peer,
-        report it to the local caller of `read`, and discard all further input.
+        """Fail the stream because the peer sent an oversized frame, and discard all further input.
+        `reason` is the error message for both the peer and the local `read` call.
         """
         self._broken = self._broken or (reason, "")
         self.end("RESOURCE_EXHAUSTED", reason)
@@ -386,8 +387,7 @@ def address_of(transport: asyncio.BaseTransport) -> str:
 
 
 def written(name: tuple[Any, ...]) -> str:
-    """Return the socket address tuple `name` as a ``host:port`` string. An IPv6 host is put in
-    brackets.
+    """Format a socket address tuple as a ``host:port`` string. An IPv6 host is put in brackets.
 
     >>> written(("10.0.0.7", 7400)), written(("::1", 7400, 0, 0))
     ('10.0.0.7:7400', '[::1]:7400')

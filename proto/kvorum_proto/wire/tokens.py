@@ -51,8 +51,10 @@ class TokenRange:
 
     @classmethod
     def of_partition(cls, number: int, partitions: int) -> "TokenRange":
-        """Return the range of key hashes that partition `number` owns, counting from 0. The hash
-        space is split into `partitions` equal ranges; the last one also gets the remainder.
+        """Return the range of key hashes that one partition owns.
+
+        `number` is the zero-based index of the partition, and `partitions` is the partition count.
+        All ranges have equal size, except that the last one also gets the remainder.
 
         >>> [TokenRange.of_partition(number, 3).first >> 60 for number in range(3)]
         [0, 5, 10]

@@ -12,10 +12,9 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the leading bytes of the transaction ID `number`, which serve as the ID of the
-    transaction's key reservation.
-
-    A transaction that keeps conflicting reserves its keys so that competing transactions wait.
+    """Return the leading bytes of a transaction ID, which identify the transaction's key
+    reservation. After repeated conflicts, a transaction reserves its keys so that competing
+    transactions wait.
     """
     return number[:TICKET_BYTES]
 

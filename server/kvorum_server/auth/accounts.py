@@ -251,7 +251,7 @@ class AccountTable:
         self.revoked_certificates = revoked
 
     def _replace(self, users: dict[str, User], roles: dict[str, Role]) -> None:
-        """Replace the stored user accounts with `users`, and the stored roles with `roles`.
+        """Replace all stored users and roles.
 
         Raises CatalogRejection if auth is enabled and no administrator would remain.
         """
@@ -319,7 +319,9 @@ def check_password(password: PasswordHash) -> None:
 def _merge_grants(
     present: Iterable[Grant], granted: Iterable[Grant], revoked: Iterable[Grant]
 ) -> list[Grant]:
-    """Return the permissions of a role after a change, one per key range, sorted by key."""
+    """Return a role's permissions after adding some and revoking others. The result has one entry
+    per key range, sorted by key.
+    """
     found = {(one.key, one.range_end): (one.read, one.write) for one in present}
     for one in granted:
         if not one.read and not one.write:

@@ -62,7 +62,7 @@ class Auditor:
         self._dropped = 0
 
     def take(self) -> list[AuditRecord]:
-        """Return the audit records collected since the last call, and clear the buffer."""
+        """Return and clear the audit records collected since the last call."""
         acts, self._acts = self._acts, []
         if self._dropped:
             acts.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))
@@ -117,8 +117,8 @@ class Auditor:
             )
 
     def _is_audited(self, submission: Submission, result: Result | None = None) -> bool:
-        """Return whether a client command belongs in the audit log. If its `result` is not given,
-        return whether any result could make it belong there.
+        """Return whether a client command must be recorded in the audit log. If `result` is None,
+        the outcome is not known yet; return True if any outcome would have to be recorded.
         """
         if submission.HasField("compact"):
             return True
@@ -201,8 +201,10 @@ def described(
     result: Result | None = None,
     prefixes: tuple[bytes, ...] = (),
 ) -> tuple[str, dict[str, object]]:
-    """Return the operation name of `request` and its fields for the audit log. Where several
-    written keys are listed, those under the audited key `prefixes` come first.
+    """Return the operation name and the fields that describe `request` in the audit log.
+
+    `prefixes` are the key prefixes that are audited. In a list of written keys, the keys under
+    those prefixes come first.
 
     >>> from kvorum_proto.command_pb2 import AddUser, PasswordHash, Put
     >>> described(Submission(put=Put(key=b"a", value=b"secret")))
@@ -229,8 +231,9 @@ def described(
 
 
 def _transaction_details(step: Submission, result: Result | None) -> dict[str, object]:
-    """Return the audit log fields for `step`, a transaction's prepare or decide command: the
-    transaction id as clients print it and, if `result` has it, the commit or abort decision.
+    """Return the audit log fields for a transaction's prepare, commit or abort command. The fields
+    are the transaction id, as clients print it, and the decision (commit or abort) if `result`
+    contains one.
     """
     identity = step.prepare.transaction if step.HasField("prepare") else step.decide.transaction
     about: dict[str, object] = {"transaction": shorten(text_of(identity))}

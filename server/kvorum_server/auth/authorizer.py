@@ -76,8 +76,9 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Add the user's session or lease quota to a client command that may create a session or
-        lease. Remove any quota that the client itself put into the command.
+        """Write the user's session or lease quota into a command that may create a session or
+        lease, so that the quota is enforced when the command is applied. Remove any quota that the
+        client supplied.
 
         Return whether the command was changed.
         """
@@ -95,9 +96,9 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove a placeholder session id from a read-only user's command `submission`. Return
-        whether an id was removed. Such users get a placeholder id because they have no writes to
-        deduplicate and so need no stored session.
+        """Remove the placeholder session id from a read-only user's command, and return whether an
+        id was removed. Sessions only deduplicate retried writes, so such a user has no real
+        session.
 
         The user can only read, so applying a retry again is harmless. Once the user may write, the
         id stays: apply reports it as expired, and the client opens a stored session.
@@ -108,9 +109,11 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """If a read-only user's command opens a session, return an encoded reply with a placeholder
-        session id. Otherwise return None. Sessions deduplicate retried writes, so such a user needs
-        none.
+        """Return an encoded reply with a placeholder session id if a read-only user asks to open a
+        session. Return None for any other command or user.
+
+        Sessions only deduplicate retried writes, so a read-only user does not need a stored
+        session.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None
@@ -135,7 +138,7 @@ class Authorizer:
         return error
 
     def query(self, query: Query) -> Error | None:
-        """Return the error for a query that the user may not run, or None."""
+        """Return an error if the user may not run `query`, and None otherwise."""
         error = authorize_query(self._permissions, query, self._keys_of_lease)
         if error is not None:
             self._denied(query, error)

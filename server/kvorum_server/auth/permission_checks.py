@@ -151,7 +151,9 @@ def may_renew(permissions: Permissions, lease: int, lease_keys: LeaseKeys) -> bo
 def _check_operation(
     permissions: Permissions, step: Submission | Operation, arm: str | None, lease_keys: LeaseKeys
 ) -> Error | None:
-    """Check the permissions for an operation that can be sent alone or inside a txn."""
+    """Return an error if `permissions` do not allow one operation, such as a put or delete.
+    Otherwise return None. The operation may be a command of its own or part of a Txn request.
+    """
     match arm:
         case "put":
             return _check_put(permissions, step.put)
@@ -196,8 +198,8 @@ def _check_put(permissions: Permissions, put: Put) -> Error | None:
 
 
 def _check_txn(permissions: Permissions, txn: Txn, lease_keys: LeaseKeys) -> Error | None:
-    """Check the permissions for a txn's compares and both of its branches, because either branch
-    may run.
+    """Return an error if `permissions` do not allow a Txn (if/then/else) request, and None
+    otherwise. The comparisons and both branches are checked, because either branch may run.
     """
     for compare in txn.compares:
         if denial := _read(permissions, compare.key, compare.range_end):
@@ -245,7 +247,8 @@ def _no_lease_keys(_: int) -> Iterable[bytes]:
 
 
 def _has_all(may: Callable[[bytes, bytes], bool], lease: int, lease_keys: LeaseKeys) -> bool:
-    """Return whether the permission check `may` passes for every key attached to `lease`.
+    """Return whether the user has a permission on every key attached to `lease`. `may` is the
+    function that checks that permission for one key or range.
 
     The result does not reveal which key fails.
     """

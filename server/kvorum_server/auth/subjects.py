@@ -16,11 +16,11 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the key range on which a user needs permission in order to access the keys from `key`
-    to `range_end`. The result is a (start, end) pair.
+    """Return the (start, end) key range on which a user needs permission to access the keys from
+    `key` to `range_end`. For ordinary keys, the result is the requested range itself.
 
-    For ordinary keys, this is the range itself. For the internal keys of one lock, queue or other
-    coordination recipe, it is the recipe's name. For other internal keys, it is all keys.
+    For the internal keys of one lock, queue or other coordination recipe, the result is the
+    recipe's name. For other internal keys, the result is all keys.
 
     >>> subject_of(b"a", b"c"), subject_of(b"\\x00lock\\x00{nightly}\\x001", b"")
     ((b'a', b'c'), (b'nightly', b''))
@@ -52,8 +52,8 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Remove the braces that clients put around the name of a lock, queue or similar object. The
-    braces keep all keys of that object in one partition.
+    """Return the name of a lock, queue or similar object without its enclosing braces. Clients add
+    the braces to keep all keys of the object in one partition.
 
     No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
     from ``a}x`` or from itself, and is returned unchanged.

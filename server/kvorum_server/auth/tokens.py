@@ -43,8 +43,10 @@ RESCUE = Identity(RESCUE_NUMBER, "(rescue)")
 
 
 def make_token(accounts: AccountTable, identity: Identity, end: int) -> str:
-    """Return a signed login token for the user `identity`. It expires at `end`, in milliseconds on
-    the cluster's clock (the timestamps in the log entries of Raft group 0).
+    """Return a signed login token for a user.
+
+    `end` is the expiry time, in milliseconds on the cluster's clock (the timestamps in the log
+    entries of Raft group 0).
     """
     assert accounts.state.token_key, "the token signing key is missing"
     claims = _CLAIMS.pack(_FORMAT, identity.number, identity.password_version, end)

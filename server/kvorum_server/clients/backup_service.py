@@ -109,9 +109,10 @@ class BackupService:
         )
 
     async def _open(self, parsed: BackupRequest) -> tuple[BackupHeader, GroupView] | Error:
-        """Open a snapshot of one Raft group for the backup request `parsed`. First wait until this
-        node has reached the minimum revision that the request names. Return (backup header,
+        """Open a snapshot of the Raft group that a backup request names. Return (backup header,
         snapshot), or an Error.
+
+        First wait until this node has reached the request's minimum revision.
         """
         if self._streams > self._config.backup_streams_max:
             return Error(
@@ -147,7 +148,9 @@ class BackupService:
             await asyncio.sleep(self._config.tick_ms / 1000)
 
     async def _write(self, context: ServicerContext, chunk: BackupChunk) -> None:
-        """Send a chunk. Raise TimeoutError if the client has stopped reading."""
+        """Send one chunk of backup data to the client. Raise TimeoutError if the client has stopped
+        reading.
+        """
         async with asyncio.timeout(self._timeout_seconds):
             await context.write(chunk.SerializeToString())
 

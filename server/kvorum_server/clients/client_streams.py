@@ -46,8 +46,10 @@ class TooManyStreams(Exception):
 
 
 class ClientStreams:
-    """The open streams between this node and its clients. The `hello` callback returns the node's
-    handshake message, which has the cluster id, the node's identity and the partition table.
+    """The open streams between this node and its clients.
+
+    `hello` is a callback that returns the handshake message for clients. That message identifies
+    the cluster and this node, and contains the partition table.
     """
 
     def __init__(
@@ -82,13 +84,15 @@ class ClientStreams:
         return len(self._greeted)
 
     def open(self, caller: RemoteCaller) -> int:
-        """Register a new stream from the client `caller`, and return the number assigned to it."""
+        """Register a new client stream, and return the stream's id. `caller` holds the client's
+        address and credentials.
+        """
         self._last_number += 1
         self._callers[self._last_number] = caller
         return self._last_number
 
     def caller_of(self, number: int) -> RemoteCaller | None:
-        """Return the address and credentials of the client on stream `number`.
+        """Return the address and credentials of a stream's client. `number` is the stream's id.
 
         A closed stream is remembered for a while; after that, the result is None.
         """
@@ -100,8 +104,10 @@ class ClientStreams:
         return before != self._checked_version
 
     def expire_at(self, number: int, log_time: int, check: Callable[[], None]) -> None:
-        """Call `check` when the authentication token of stream `number` expires. `log_time` is the
-        expiry time in milliseconds on the cluster's clock (the timestamps in Raft log entries).
+        """Schedule a callback for the time at which a stream's login token expires.
+
+        `number` is the stream's id, and `check` is the callback. `log_time` is the expiry time in
+        milliseconds on the cluster's clock (the timestamps in Raft log entries).
         """
         self._expiries[number] = log_time, check
         self._next_expiry = min(self._next_expiry, log_time)
@@ -290,13 +296,17 @@ class ClientStream(QueuedStream[Item]):
         return own
 
     def check_backlog(self, bytes_max: int) -> None:
-        """Turn on backpressure for this client if more than `bytes_max` bytes are queued."""
+        """Pause this client's queries and watches if its send queue holds more than `bytes_max`
+        bytes.
+        """
         if self.waiting_bytes > bytes_max and not self._is_congested:
             self._is_congested = True
             self._streams.post(BackpressureOn(self.number))
 
     def written(self) -> None:
-        """Turn off backpressure for this client, because its queued data has been sent."""
+        """Resume this client's queries and watches if a full send queue had paused them. Call this
+        once the queued data has been sent.
+        """
         if self._is_congested:
             self._is_congested = False
             self._streams.post(BackpressureOff(self.number))

@@ -24,7 +24,9 @@ class HealthService:
         self._changed = asyncio.Event()
 
     def set_serving(self, is_serving: bool) -> None:
-        """Set the status and notify the watchers. It has no effect after :meth:`stop`."""
+        """Set the gRPC health status to SERVING or NOT_SERVING, and notify open ``Health.Watch``
+        calls. Do nothing after :meth:`stop`.
+        """
         if is_serving != self._is_serving and not self._is_stopping:
             self._is_serving = is_serving
             self._notify()

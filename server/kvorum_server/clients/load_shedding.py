@@ -38,8 +38,8 @@ class InFlight:
     size_bytes: int = 0
 
     def shrink(self, requests: int) -> None:
-        """Subtract `requests` completed requests from the in-flight count. Reduce the byte total in
-        the same proportion, because the sizes of single requests are not tracked.
+        """Reduce the number of in-flight requests by `requests`. Reduce their total size in the
+        same proportion, because the sizes of single requests are not tracked.
         """
         assert requests <= self.requests, "more replies than requests in flight"
         self.size_bytes -= self.size_bytes * requests // self.requests
@@ -47,7 +47,8 @@ class InFlight:
 
 
 class FairShareLimiter:
-    """The requests in flight on one node, by connection.
+    """Limits the number and total size of the requests in flight on one node. Under load, each
+    client connection gets an equal share of the limits.
 
     >>> shares = FairShareLimiter(requests_max=100, bytes_max=10_000)
     >>> [shares.take(1, 20, 200) for _ in range(4)]
@@ -106,8 +107,8 @@ class FairShareLimiter:
         )
 
     def release(self, connection: Connection, requests: int) -> None:
-        """Stop counting `requests` answered requests of `connection` as in flight. Do nothing if
-        :meth:`forget` has already released all requests of that connection.
+        """Record that some in-flight requests of `connection` were answered; `requests` is their
+        number. Do nothing if :meth:`forget` has already removed the connection.
         """
         holding = self._holdings.get(connection)
         if holding is None:
@@ -138,8 +139,10 @@ class FairShareLimiter:
             self._rejected = InFlight()
 
     def reject(self, requests: int, size_bytes: int) -> int:
-        """Record that the node rejected `requests` requests, of `size_bytes` bytes in total,
-        because of overload. Return how many milliseconds the client should wait before it retries.
+        """Record requests that the node rejected because of overload. Return how many milliseconds
+        the client should wait before it retries.
+
+        `requests` is their number, and `size_bytes` is their total size.
         """
         self._rejected.requests += requests
         self._rejected.size_bytes += size_bytes

@@ -144,8 +144,8 @@ class Logins:
         return (name, "certificate") if is_proved else ("", "")
 
     def issue(self, identity: Identity) -> str:
-        """Return a signed auth token for the user `identity`, who is already authenticated. Raise
-        LoginRejected if this node has no key for signing tokens.
+        """Return a signed login token for a user who is already authenticated. Raise LoginRejected
+        if this node has no key for signing tokens.
 
         The key is checked again here because it may have been replaced during the password check,
         for example after a cluster recovery.
@@ -154,8 +154,11 @@ class Logins:
         return self._access.issue(identity, TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Verify the `password` of the user `name`, and return a copy of `caller` with a new token.
-        Raise LoginRejected on failure. If auth is disabled, return `caller` unchanged.
+        """Log a client in with a user name and password, and return the client's credentials with a
+        new login token.
+
+        `caller` holds the client's address and current credentials; the result is a copy. If auth
+        is disabled, return `caller` unchanged. Raise LoginRejected if the login fails.
         """
         if not self._access.is_enforced:
             return caller
@@ -249,8 +252,8 @@ class Logins:
         password: str,
         host: str,
     ) -> bool:
-        """Return whether `password` is correct for `user`. First wait for `previous`, the preceding
-        login attempt from the same network source, if there is one.
+        """Return whether `password` is correct for `user`. Logins from one network source are
+        checked one at a time: `previous` is the task of the preceding check, or None.
 
         A repeated wrong password is not counted again, because many programs may have an old one.
         """
@@ -288,7 +291,9 @@ class Logins:
 
 
 def check_encrypted(caller: RemoteCaller) -> None:
-    """Raise LoginRejected if a password from `caller` has crossed the network without TLS."""
+    """Raise LoginRejected if the client's connection is unsafe for passwords, because it is neither
+    encrypted with TLS nor local.
+    """
     if not (caller.is_encrypted or caller.is_local):
         raise LoginRejected(
             Status.FAILED_PRECONDITION,

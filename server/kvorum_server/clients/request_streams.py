@@ -48,8 +48,8 @@ class RequestStream(ClientStream[Reply]):
         """The number of requests received."""
 
     def receive(self, data: bytes) -> None:
-        """Decode the client's frame `data`, and submit its commands and queries to this node. Raise
-        BadFrame if the frame is invalid.
+        """Decode a frame from the client, and submit the commands and queries in the frame to this
+        node. Raise BadFrame if the frame is invalid.
         """
         check_size(data)
         try:
@@ -71,8 +71,8 @@ class RequestStream(ClientStream[Reply]):
         self._close_when_answered()
 
     def answer(self, reply: Reply) -> None:
-        """Queue `reply` for the client. Close the stream if its unsent replies exceed
-        ``bytes_max``.
+        """Queue `reply` for the client. Close the stream if the size of the unsent replies exceeds
+        the ``client_outbox_bytes_max`` option.
         """
         self.put(reply, sum(map(len, reply.results)) + RESULT_OVERHEAD_BYTES * len(reply.ids))
         if self.waiting_bytes > self.bytes_max:
@@ -88,7 +88,8 @@ class RequestStream(ClientStream[Reply]):
             self.close()
 
     def frames(self) -> list[bytes]:
-        """Return frames of about FRAME_BYTES_MAX. Only a single large result exceeds that size.
+        """Remove the queued replies, and return them encoded as frames for the client. A frame has
+        at most about FRAME_BYTES_MAX bytes, unless a single result is larger.
 
         The hello is sent first, and again when members or leaders change. Otherwise a long-lived
         client would know no valid address after all nodes have been replaced.
@@ -125,7 +126,9 @@ class RequestStream(ClientStream[Reply]):
 
 
 class RequestStreams:
-    """All request streams of a node. ``is_flooded`` returns whether the node is overloaded."""
+    """All streams on which clients send commands and queries to this node. `is_flooded` is a
+    callback that returns whether the node is overloaded.
+    """
 
     def __init__(self, streams: ClientStreams, is_flooded: Callable[[], bool]) -> None:
         config = streams.config
@@ -144,23 +147,25 @@ class RequestStreams:
         """The number of requests answered since startup."""
 
     def open(self, caller: RemoteCaller) -> RequestStream:
-        """Create and register a stream."""
+        """Create and register a stream for one client's commands and queries."""
         stream = RequestStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
 
     def subscribe(self, caller: RemoteCaller, deliver: Callable[[Reply], None]) -> int:
-        """Register a client that runs inside the server process. Return a stream id that the client
-        passes to :meth:`query` to read data.
+        """Register a client that runs inside the server process, and return a stream id for its
+        calls to :meth:`query`.
 
-        Its replies are passed directly to `deliver`, without a queue.
+        The replies are passed directly to the `deliver` callback, without a queue.
         """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
         return number
 
     def forget(self, number: int) -> None:
-        """Unregister the closed stream `number`, and stop counting its requests as in flight."""
+        """Unregister a closed stream, and stop counting its requests as in flight. `number` is the
+        stream's id.
+        """
         del self._open[number]
         self._shares.forget(number)
 
@@ -171,11 +176,11 @@ class RequestStreams:
 
     @property
     def in_flight(self) -> int:
-        """The number of unanswered requests."""
+        """The number of client requests that this node has accepted but not answered yet."""
         return self._shares.requests
 
     def unanswered_count(self, number: int) -> int:
-        """Return the number of unanswered requests of stream `number`."""
+        """Return the number of unanswered requests on one stream. `number` is the stream's id."""
         return self._shares.held(number)
 
     def deliver(self, reply: Reply) -> None:
@@ -204,7 +209,9 @@ class RequestStreams:
             stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
-        """Refresh the overload flags. This is expensive, so it runs once per tick.
+        """Update the two conditions under which this node rejects requests: the storage engine is
+        behind with flushing, or too many reply bytes are unsent. This is expensive, so it runs once
+        per timer tick.
 
         `watch_bytes` is the size of the events that wait in watch streams.
         """
@@ -224,9 +231,12 @@ class RequestStreams:
         inquiries: list[Inquiry],
         each_bytes: int,
     ) -> None:
-        """Pass a client's commands (`proposals`) and queries (`inquiries`) to this node for
-        processing. Reply with BUSY if the node is overloaded. Raise BadFrame if a batch has missing
-        or surplus request ids.
+        """Pass a client's batches of commands and queries to this node for processing. Reply with
+        BUSY if the node is overloaded.
+
+        `proposals` are the command batches, and `inquiries` are the query batches. Raise BadFrame
+        if a command batch has no request ids, or if a query batch does not have exactly one id per
+        query.
         """
         number, identity = stream.number, stream.identity
         for proposal in proposals:

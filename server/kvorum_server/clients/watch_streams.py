@@ -87,7 +87,9 @@ class WatchStream(ClientStream[Watched]):
         return frames_of(waiting, first)
 
     def end(self) -> None:
-        """Unregister the stream."""
+        """Remove this closed watch stream from the node's open streams, and release its
+        resources.
+        """
         self._all.forget(self.number)
         super().end()
 
@@ -103,7 +105,7 @@ class WatchStreams:
         """Set by the owner of the in-process subscribers, which knows their credentials."""
 
     def open(self, caller: RemoteCaller) -> WatchStream:
-        """Create and register a stream."""
+        """Create and register a stream that carries one client's watches."""
         stream = WatchStream(self, self._streams, caller)
         self._open[stream.number] = stream
         return stream
@@ -117,10 +119,11 @@ class WatchStreams:
         *,
         reports_progress: bool = False,
     ) -> int:
-        """Create watches for an in-process client, and return their stream number.
+        """Create watches for a client that runs inside the server process. Return the stream id
+        that identifies this set of watches.
 
-        Their events are passed directly to `deliver`, without a queue. With `reports_progress`, a
-        progress notification accompanies them.
+        The events are passed directly to the `deliver` callback, without a queue. If
+        `reports_progress` is true, a progress notification accompanies them.
         """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver
@@ -130,9 +133,11 @@ class WatchStreams:
         return number
 
     def request_progress(self, number: int, group: int) -> None:
-        """Request a progress notification, which reports the revision that a client's watches have
-        reached. It covers the watches on Raft group `group` of the in-process client whose stream
-        id is `number`.
+        """Request a notification of the revision that a client's watches on one Raft group have
+        reached.
+
+        The client runs inside the server process. `number` is the stream id that :meth:`subscribe`
+        returned.
         """
         self._streams.post(WatchesRequested(number, (), (), (group,)))
 
@@ -152,12 +157,12 @@ class WatchStreams:
         self.revalidate_subscribers()
 
     def forget(self, number: int) -> None:
-        """Unregister a stream."""
+        """Unregister a closed watch stream. `number` is the stream's id."""
         del self._open[number]
 
     def deliver(self, watched: Watched) -> None:
-        """Pass `watched` (watch events, progress and errors) to the stream or in-process subscriber
-        that it is addressed to. Drop it if that receiver is closed.
+        """Pass a batch of watch events, progress notifications and errors to the client that it is
+        addressed to. Drop the batch if that client's stream or subscription is closed.
         """
         stream = self._open.get(watched.connection)
         if stream is not None:
@@ -169,8 +174,8 @@ class WatchStreams:
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:
-    """Encode the watch events, errors and progress in `waiting` as frames of bounded size. `first`
-    is the frame to fill first, and may already have contents.
+    """Encode queued watch events, errors and progress notifications as frames of bounded size.
+    `first` is the initial frame, which may already have contents.
     """
     frame, size = first, 0
     for watched in waiting:
