@@ -207,7 +207,9 @@ def default_of(name: str) -> str:
 
 
 def amount_of(name: str, value: int) -> str:
-    """Format the value of a numeric option with the largest suffix that divides it evenly."""
+    """Format `value` for the numeric option `name` in the largest unit that divides it evenly, for
+    example ``64MiB``.
+    """
     for suffix, factor in _SUFFIXES[unit_of(name)].items():
         if value > 0 and value % factor == 0:
             return f"{value // factor}{suffix}"
@@ -294,8 +296,8 @@ def _from_file(file: _RawValue) -> dict[str, _RawValue]:
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    """Return the end of the error message for the unknown option name `word`. It suggests the most
-    similar name in `candidates`, or ``--help`` if none is similar.
+    """Return a hint to append to the error message for an unknown option name. The hint suggests
+    the most similar name in `candidates`, or ``--help`` if none is similar.
 
     Unknown names are errors because a typo would otherwise leave the default in effect.
     """
@@ -304,7 +306,9 @@ def _suggestion(word: str, candidates: Iterable[str]) -> str:
 
 
 def _nearest(word: str, candidates: Iterable[str]) -> str | None:
-    """Return the closest candidate (``data`` for ``datta`` or ``data_dir``), or None."""
+    """Return the option name in `candidates` that is most similar to a mistyped name, or None if
+    none is similar. For example, ``datta`` and ``data_dir`` both match ``data``.
+    """
     names = list(candidates)
     near = difflib.get_close_matches(word, names, n=1, cutoff=0.7)
     longer = (name for name in names if re.match(rf"{name}[_-]", word))
@@ -315,7 +319,9 @@ def _nearest(word: str, candidates: Iterable[str]) -> str | None:
 
 
 def _convert(name: str, given: _RawValue) -> int | str | Path:
-    """Convert `given` to the type of the option `name`, and raise ConfigError if it is invalid.
+    """Convert the raw value of the server option `name` to that option's type: integer, string or
+    path. Raise ConfigError if the value is invalid.
+
     Environment variables in paths are not expanded.
     """
     if _OPTIONS[name].type is int:

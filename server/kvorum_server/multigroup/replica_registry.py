@@ -100,7 +100,7 @@ class ReplicaRegistry:
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
-        """Add a replica as recovered from the write-ahead log.
+        """Create, register and return the replica that startup read from the write-ahead log.
 
         Raises StateDamaged if its rows are older than its checkpoint. Raises WalDamage if they are
         newer than its log, because entries are durable before they are applied.
@@ -187,7 +187,9 @@ class ReplicaRegistry:
         )
 
     def retire(self, replica: Replica, outbox: Outbox) -> None:
-        """Remove a replica permanently. Its stored data is deleted once the removal is durable."""
+        """Remove `replica` from this node permanently. The replica's stored data is deleted once
+        the write-ahead log has durably recorded the removal.
+        """
         assert self.by_group[replica.group] is replica
         del self.by_group[replica.group]
         self.retired[replica.group] = replica.replica
@@ -256,7 +258,8 @@ class ReplicaRegistry:
         )
 
     def take_unwritten(self) -> list[Record]:
-        """Return and clear the WAL records created during startup recovery.
+        """Return the write-ahead log records that startup recovery created but has not written yet.
+        Each record is returned only once.
 
         The next write to the write-ahead log must start with them.
         """

@@ -21,7 +21,8 @@ from kvorum_server.replica.replica import Replica
 
 
 class TickSkipper:
-    """Tracks whether all replicas of a node are idle, and until when.
+    """Decides how many periodic timer ticks a node may sleep through while all its replicas are
+    idle.
 
     Checking every replica after every event would be too slow. Each tick therefore calls ``reset``
     and checks all replicas. Until the next tick, only the replicas that handle an event are checked
@@ -45,15 +46,15 @@ class TickSkipper:
         self._is_idle = False
 
     def reset(self) -> None:
-        """Start a new check of whether the node may skip ticks. The node counts as idle until
-        ``check`` finds a busy replica.
+        """Mark the node as idle, which allows it to sleep through timer ticks.
 
-        The caller must then pass every replica to ``check``.
+        The caller must then pass every replica to :meth:`check`, which marks the node as busy again
+        if the replica has work.
         """
         self._is_idle = True
 
     def stay_awake(self) -> None:
-        """Do not skip the next tick."""
+        """Mark the node as busy, so that it does not sleep through the next timer tick."""
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
@@ -63,8 +64,10 @@ class TickSkipper:
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Mark the node as busy if a log write is in flight or a replica in `active` has work. A
-        busy node does not sleep through the next tick.
+        """Mark the node as busy if a log write is in flight or a replica has work. A busy node does
+        not sleep through the next timer tick.
+
+        Only the replicas that have just handled an event need checking. Pass them as `active`.
         """
         if self._writes:
             self._is_idle = False
@@ -102,8 +105,8 @@ class TickSkipper:
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 
     def skip(self, ticks: int) -> None:
-        """Add `ticks`, the timer ticks that the idle node slept through, to the node's tick count.
-        Each replica updates its timers when it next handles an event.
+        """Add the number of timer ticks that the idle node slept through to the node's tick
+        counter. Each replica catches up with that counter when it next handles an event.
         """
         self._replicas.ticks += ticks
         self._membership.advance(ticks)

@@ -59,14 +59,13 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the data for a progress notification about this connection's watches on the Raft
-        group `group`. It is a pair: the position in the event history that the watches have
-        reached, and the highest watch id that the notification covers.
+        """Return how far this connection's watches on the Raft group `group` have progressed, as a
+        (position in the event history, watch id) pair. The watches up to that id have received
+        every event before that position.
 
-        The result is a position, at most `end`, before which all of them have received every event,
-        and the newest watch id to which that applies. A watch without a start revision that was
-        created after that position must not mistake it for its own start, so that watch and later
-        ones are excluded.
+        The pair is sent in a progress notification. The position is at most `end`. A watch without
+        a start revision that was created after the position must not mistake the position for its
+        own start. That watch and later ones are therefore excluded.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -131,8 +130,10 @@ class WatchManager:
     def _check(
         self, connection: int, watcher: ConnectionWatches, created: WatchCreate
     ) -> Error | None:
-        """Return the error with which to reject the watch request `created`, or None if it is
-        accepted. Whether the watched Raft group is on this node is checked later, by ``serve``.
+        """Validate a client's request to create a watch. Return an Error to reject the request, or
+        None to accept it.
+
+        :meth:`serve` checks later whether the watched Raft group is on this node.
         """
         denied = self._access.check_watch(connection, watcher.identity, created)
         if denied is not None:

@@ -16,8 +16,8 @@ from kvorum_server.replica.outbox import Outbox, SendAfterSync
 
 @dataclass(slots=True)
 class PendingWrite:
-    """A write to the write-ahead log that is not durable yet. Once it is durable, the messages in
-    ``held`` are sent and the callbacks in ``then`` are called.
+    """A write to the write-ahead log that is not durable yet, with the messages (``held``) and
+    callbacks (``then``) that wait for it to become durable.
     """
 
     number: int
@@ -37,10 +37,11 @@ class Writes:
         return bool(self._in_flight)
 
     def begin(self, outbox: Outbox) -> Write | None:
-        """Return a request to append the records in `outbox` to the write-ahead log, or None if
-        there are no records.
+        """Combine the records in `outbox` into one write for the write-ahead log. Return that write
+        for the caller to perform, or None if there are no records.
 
-        The messages and callbacks in `outbox` that need a durable write are kept until ``confirm``.
+        The messages and callbacks in `outbox` that need a durable write are kept until
+        :meth:`confirm` is called.
         """
         if outbox.records:
             self._last += 1

@@ -111,7 +111,9 @@ class Health:
 
 
 class Absences:
-    """Tracks how long each member has been disconnected, at most since this node started."""
+    """Tracks how long each cluster member has been disconnected from this node. Time before this
+    node started is not counted.
+    """
 
     def __init__(self, now: float) -> None:
         self._seen_at: dict[NodeId, float] = {}

@@ -47,10 +47,9 @@ class LargestMessages:
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """A minimum or maximum for one server option that depends on other options. The function in the
-    field ``of`` computes it.
+    """A minimum or maximum for one server option, computed from the values of other options.
 
-    ``reason`` explains why the limit is needed.
+    ``of`` is the function that computes the limit. ``reason`` explains why the limit is needed.
     """
 
     option: str
@@ -173,9 +172,11 @@ def clamp(
     nearest: Callable[[int, int], int],
     largest: LargestMessages = LargestMessages(),
 ) -> tuple[Config, list[str]]:
-    """Clamp the server options in `config` to the limits in `bounds`, applied in order. Pass
-    ``min`` as `nearest` for upper limits, and ``max`` for lower limits. Return the new config and
-    one message per changed value.
+    """Adjust the server options in `config` so that none violates its limit. Return the new config
+    and one message per changed value.
+
+    `bounds` lists the limits, which are applied in order. `nearest` must be the built-in ``min``
+    for upper limits, or ``max`` for lower limits.
     """
     notes = []
     for bound in bounds:

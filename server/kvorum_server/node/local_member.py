@@ -55,7 +55,12 @@ class LocalMember:
     # --- Startup ---
 
     def follow(self, initial_cluster: InitialCluster | None, joins: tuple[str, ...]) -> bool:
-        """Store the initial nodes or join addresses found in DNS; return whether they changed."""
+        """Store the result of DNS discovery, and return whether it differs from the previous
+        result.
+
+        `initial_cluster` lists the nodes that will form a new cluster. `joins` holds the addresses
+        through which this node can join an existing cluster.
+        """
         before = self._initial_cluster, self.joins
         self._initial_cluster, self.joins = initial_cluster, joins
         return before != (initial_cluster, joins)
@@ -127,7 +132,10 @@ class LocalMember:
         )
 
     def _advertised_address(self) -> str:
-        """Return the address to advertise, avoiding a wildcard listen address if possible."""
+        """Return the address at which other nodes should connect to this node. If the configured
+        address is a wildcard such as ``0.0.0.0``, prefer this node's address from the member list
+        or from ``initial_cluster``.
+        """
         config = self._config
         configured = config.advertise or self._moved.get(config.name, config.listen)
         if not is_wildcard(configured):
@@ -172,10 +180,11 @@ class LocalMember:
         ]
 
     def _swapped_contacts(self, known: tuple[Contact, ...]) -> tuple[Contact, ...]:
-        """Return fallback peer addresses for the case that this node and another cluster member
-        have swapped addresses. `known` holds the members' stored addresses.
+        """Return extra peer addresses to try, in case this node has swapped addresses with another
+        member. If a member's stored address is now this node's listen address, that member is tried
+        at this node's old address.
 
-        The member whose address this node now uses may be at this node's old address.
+        `known` holds the members' stored addresses.
         """
         own = next((one.address for one in known if one.identity == self._manager.identity), "")
         here = self._config.listen
@@ -192,8 +201,8 @@ class LocalMember:
         return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
-        """Return the address that the cluster's member list should have for this node, or an empty
-        string if this node is not a member.
+        """Return this node's current address, which the cluster's member list must store so that
+        peers can connect. Return an empty string if this node is not a member.
         """
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""
@@ -209,11 +218,11 @@ class LocalMember:
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return the record of a new cluster's initial members and settings, or None if this node
-        must not create the cluster now.
+        """Return the record of a new cluster's initial members and settings, once all initial nodes
+        have connected. Only the first node in ``initial_cluster`` gets the record, and only once.
+        All other calls return None.
 
-        The first node in ``initial_cluster`` creates it once, when `fresh` has the handshakes of
-        all the others.
+        `fresh` has the handshakes of the connected nodes that belong to no cluster yet.
         """
         if self._initial_cluster is None or not self._is_bootstrapper or self._has_made_bootstrap:
             return None
@@ -251,8 +260,8 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 def _members_at(
     places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
-    """Return a Contact (a peer to connect to) for each (node name, address) pair in `places`.
-    `identities` maps node names to node ids; a name that it lacks is skipped.
+    """Convert (node name, address) pairs to ``Contact`` objects, which describe peers to connect
+    to. Skip the names that have no node id in `identities`.
     """
     return tuple(
         Contact(address, name, identities[name]) for name, address in places if name in identities

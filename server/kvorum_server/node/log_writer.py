@@ -49,7 +49,9 @@ class LogWriter:
         """Whether the log has preallocated space for its next writes."""
 
     def put(self, write: Write) -> None:
-        """Queue `write`, and append it to the log immediately unless a sync is in flight."""
+        """Queue a batch of records for the write-ahead log. The batch is appended immediately
+        unless a disk sync is in flight.
+        """
         self._writes.append(write)
         if not self._is_syncing:
             self._write()

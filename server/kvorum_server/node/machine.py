@@ -14,7 +14,8 @@ BACKUPS_FILE = "backups.json"
 
 
 class ClockSteps:
-    """Counts wall clock steps by comparing the wall clock with a monotonic clock.
+    """Counts sudden jumps of the system time (the wall clock) by comparing it with a monotonic
+    clock.
 
     The node does not depend on the wall clock, but certificates, logs and backups do.
     """
@@ -24,7 +25,8 @@ class ClockSteps:
         self.count = 0
 
     def check(self, wall: float, steady: float) -> float:
-        """Return the seconds by which the wall clock has stepped since the last call.
+        """Return the seconds by which the system time has jumped relative to a monotonic clock.
+        Each jump is reported once. Return 0 if there is no new jump of at least ``STEP_SECONDS``.
 
         >>> steps = ClockSteps(1000.0, 5.0)
         >>> steps.check(1001.0, 6.0), steps.check(1062.0, 7.0), steps.count

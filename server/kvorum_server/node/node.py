@@ -326,7 +326,9 @@ class Node:
         return self._audit.write
 
     def _write_audit_records(self, acts: Sequence[AuditRecord]) -> None:
-        """Write the audit records `acts` to the audit log, if it is enabled."""
+        """Write the given records to the audit log, each with the client's user name and address.
+        Do nothing if the audit log is disabled.
+        """
         if self._audit is not None:
             for act in acts:
                 caller = self.core.clients.caller_of(act.connection)
@@ -348,7 +350,9 @@ class Node:
                 )
 
     def _hosts(self) -> set[str]:
-        """Return the host names of all nodes, and those in ``http_hosts``."""
+        """Return the host names of all cluster nodes, plus the extra host names listed in the
+        server option ``http_hosts``.
+        """
         config, known = self.config, self.core.manager.directory.addresses().values()
         addresses = [address for _, address in known] + [config.advertise or config.listen]
         return {split_address(one)[0] for one in addresses} | {
@@ -367,7 +371,9 @@ class Node:
         return task
 
     async def _search_again(self) -> None:
-        """Repeat DNS discovery until the cluster exists, because a node may be replaced in DNS."""
+        """Look up the other nodes in DNS periodically, until this node belongs to a cluster. The
+        DNS records may change during that time, for example when a node is replaced.
+        """
         core = self.core
         while core.manager.bootstrap is None:
             await asyncio.sleep(RETRY_SECONDS)
@@ -419,7 +425,9 @@ class Node:
             self._stopped.set_result(1)
 
     def _guard(self, step: Callable[..., None], *arguments: float) -> None:
-        """Call `step` unless the node has stopped, and stop the node if it raises."""
+        """Call ``step(*arguments)``, and stop the node if the call raises an exception. Do nothing
+        if the node has already stopped.
+        """
         if not self._stopped.done():
             try:
                 step(*arguments)
@@ -427,12 +435,14 @@ class Node:
                 self._fail(error)
 
     def expelled(self, reason: str) -> None:
-        """Stop the node with an error, because its peers reject it. Implements ``Driver``."""
+        """Stop this node with the error message `reason`, because other nodes reject its
+        connections.
+        """
         if not self._stopped.done():
             self._stopped.set_exception(ConfigError(reason))
 
     def leave(self) -> None:
-        """Stop the node, because it was removed from the cluster. Implements ``Driver``."""
+        """Stop this node with exit code 0, because it was removed from the cluster."""
         if not self._stopped.done():
             reason = "removed from the cluster; its data is no longer needed and may be deleted"
             self._log.info("leaving", reason=reason, data=str(self.config.data))
@@ -441,7 +451,9 @@ class Node:
     # --- Driver interface ---
 
     def turn_soon(self) -> None:
-        """Schedule the processing of the queued events. Implements ``Driver``."""
+        """Schedule an event loop callback that processes the node's queued events, such as peer
+        messages and client requests.
+        """
         self._loop.call_soon(self._guard, self._turn, boot_time())
 
     def _turn(self, due_at: float) -> None:
@@ -456,7 +468,9 @@ class Node:
         self._close_revoked()
 
     def _node_using(self, serial: str) -> str:
-        """Return the name of this node or of the connected peer that uses a certificate, if any."""
+        """Return the name of the node whose TLS certificate has the serial number `serial`. Only
+        this node and its connected peers are checked. Return an empty string if none matches.
+        """
         if serial == self.certificates.validity().serial:
             return self.config.name
         return self._peers.node_using(serial)
@@ -472,7 +486,9 @@ class Node:
             self._peers.close_revoked()
 
     def tick_at(self, at: float) -> None:
-        """Schedule the next timer tick for the time `at`. Implements ``Driver``."""
+        """Schedule the node's next timer tick, replacing any tick that is already scheduled. `at`
+        is a monotonic time in seconds.
+        """
         if self._alarm is not None:
             self._alarm.cancel()
         self._alarm = self._loop.call_later(max(0.0, at - boot_time()), self._guard, self._tick)
@@ -502,7 +518,7 @@ class Node:
         self._plaintext_alarm = alarm
 
     def sync(self, done: Callable[[], None]) -> None:
-        """Sync the write-ahead log in a thread, then call `done`. Implements ``Driver``."""
+        """Sync the write-ahead log to disk in a background thread, then call `done()`."""
         self._sync_worker.submit(self._sync_log, done)
 
     def _sync_log(self) -> None:
@@ -512,11 +528,11 @@ class Node:
         self._instruments.syncs.observe(time.perf_counter() - begun_at)
 
     def flush(self, done: Callable[[], None]) -> None:
-        """Flush the storage engine in a thread, then call `done`. Implements ``Driver``."""
+        """Flush the storage engine to disk in a background thread, then call `done()`."""
         self._flush_worker.submit(self.core.engine.flush, done)
 
     def dial(self, address: str) -> None:
-        """Start maintaining a connection to the peer at `address`. Implements ``Driver``."""
+        """Connect to the peer at `address` in the background, and reconnect after a disconnect."""
         self._peers.dial(address)
 
     # --- Status ---

@@ -67,7 +67,9 @@ class Driver(Protocol):
         ...
 
     def tick_at(self, at: float) -> None:
-        """Schedule ``tick`` for the time `at`, replacing any earlier schedule."""
+        """Schedule the node's next timer tick, replacing any tick that is already scheduled. `at`
+        is a monotonic time in seconds.
+        """
         ...
 
     def sync(self, done: Callable[[], None]) -> None:
@@ -187,7 +189,9 @@ class NodeCore:
     # --- Turns ---
 
     def post(self, event: Event) -> None:
-        """Queue `event`, and schedule the processing of the queue by :meth:`turn`."""
+        """Queue an input for the node's replicas, such as a peer message or a client request. Also
+        schedule :meth:`turn`, which processes the queue.
+        """
         self._inbox.append(event)
         self._turn_soon()
 
@@ -215,8 +219,10 @@ class NodeCore:
         return effects
 
     def carry_out(self, effects: Effects) -> Iterator[str]:
-        """Send the messages and start the disk writes in `effects`, in an order that is safe if the
-        node crashes between any two steps.
+        """Send the peer messages and client replies that the replicas have produced (`effects`),
+        and start their disk writes.
+
+        The order of the steps is safe even if the node crashes between any two.
 
         Yield the name of each step before it runs, so that the simulator can crash the node there.
         """
@@ -273,7 +279,8 @@ class NodeCore:
         return min(self.manager.skippable_ticks, -self._ticks % SECOND_TICKS)
 
     def _count_skipped_ticks(self, now: float) -> None:
-        """Advance the ReplicaManager by the ticks that the idle node has slept through.
+        """Add the timer ticks that the idle node has slept through to the tick counters of the node
+        and its replicas.
 
         Call this before passing any other event to the ReplicaManager.
         """
@@ -303,8 +310,10 @@ class NodeCore:
         self._wake_when_due()
 
     def _is_due(self, every: int) -> bool:
-        """Return whether the tick count has reached a multiple of `every` since the last periodic
-        check, so that work with that period should run now.
+        """Return whether a periodic task is due. `every` is the task's interval in timer ticks.
+
+        The task is due if the tick count has reached a multiple of that interval since the last run
+        of the periodic checks.
         """
         return self._ticks // every != self._checked_at // every
 

@@ -85,7 +85,8 @@ def tls_policy_of(config: Config) -> TlsPolicy:
 
 
 class Server:
-    """Serves all protocols from :meth:`start` until :meth:`stop`.
+    """The node's network server. It accepts connections for gRPC, HTTP and kvorum's own frame
+    protocol.
 
     ``handlers`` serve frames and gRPC; ``grpc_methods`` are available only over gRPC.
     """
@@ -182,7 +183,9 @@ class Server:
 
 
 def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
-    """Return the gRPC method that runs `handler` in a task for each call."""
+    """Wrap the async RPC function `handler` for registration with the gRPC server. Each incoming
+    call then runs in its own asyncio task.
+    """
     return Method(
         lambda caller: partial(TaskCall, caller=caller, serve=handler, tasks=tasks),
         kind,

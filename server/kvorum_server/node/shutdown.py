@@ -11,7 +11,8 @@ POLL_SECONDS = 0.01
 
 
 async def hand_over(core: NodeCore, server: Server, gateway: Gateway) -> None:
-    """Finish the running gRPC and JSON calls and transfer the leadership of all groups.
+    """Prepare this node for shutdown. Wait for the running gRPC and JSON calls to finish, and
+    transfer the leadership of its Raft groups to other nodes.
 
     This takes at most three quarters of the grace period. The rest is for closing the node.
     """

@@ -22,8 +22,8 @@ class SlowRequests:
         self._suppressed = 0
 
     def check(self, answered: Sequence[Served], now: float) -> None:
-        """Log each request in `answered` whose latency reached the slow request threshold. `now` is
-        the time at which the responses were sent.
+        """Log each of the given completed requests whose latency reached the slow request
+        threshold. `now` is the time at which the responses were sent.
         """
         if self._limit_seconds:
             for served in answered:
@@ -72,8 +72,9 @@ def stages(served: Served, now: float) -> dict[str, float]:
 
 
 def key_of(example: Submission | Query) -> str:
-    """Return the key to show in the slow request log for the request `example`, shortened if it is
-    long. For a range request, return its first key. Return an empty string if there is no key.
+    """Return the key that a command or query accesses, shortened for display in the slow request
+    log. For a range request, return the start of the range. Return an empty string if the request
+    has no key.
 
     >>> from kvorum_proto.command_pb2 import Get, Put
     >>> key_of(Query(get=Get(key=b"orders/7"))), key_of(Submission(put=Put(key=b"\\xff")))

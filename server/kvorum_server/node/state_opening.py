@@ -115,8 +115,9 @@ def _new_identity() -> int:
 def open_state(
     config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the storage engine and the ReplicaManager. Start from an empty state if the stored one
-    is corrupt.
+    """Open the node's RocksDB database and load its replicas. Return the database and the manager
+    of the replicas. A corrupt database is replaced with an empty one if its data can be rebuilt
+    from the log or from other nodes.
 
     `moved` receives the error and the quarantine path. Raise WalDamage if the state shows that the
     log is corrupt, or another StorageError if the state cannot be opened.

@@ -47,7 +47,9 @@ class TickClock:
         """Whether the last tick detected a stall."""
 
     def skip(self, ticks: int) -> None:
-        """Plan to sleep through `ticks` timer ticks, starting with the one due at ``next_at``."""
+        """Record that the idle node will sleep through its next timer ticks. `ticks` is the number
+        of ticks to skip.
+        """
         self._skipping = ticks
 
     @property
@@ -66,9 +68,10 @@ class TickClock:
         return passed
 
     def tick(self, now: float) -> bool:
-        """Record a timer tick at `now` and schedule the next one. Return False if the tick is so
-        late that the process must have stalled, else True. The tick after a stall always returns
-        True.
+        """Record that the periodic timer fired at the time `now`, and compute when it is due next.
+        Return False if it fired so late that the process must have stalled, otherwise True.
+
+        Two consecutive ticks never both count as a stall.
         """
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at
@@ -84,5 +87,5 @@ class TickClock:
 
     @property
     def worst_lag_seconds(self) -> float:
-        """The longest delay of a tick within the last ten seconds."""
+        """The longest delay of the node's periodic timer in the last ten seconds."""
         return max((lag for _, lag in self._lags), default=0.0)

@@ -28,7 +28,9 @@ class Worker:
         self._thread.start()
 
     def submit(self, call: Callable[[], None], done: Callable[[], None]) -> None:
-        """Run `call` in the thread, then `done` on the event loop."""
+        """Run the blocking function `call` in this worker's background thread. Afterwards, run the
+        callback `done` on the event loop.
+        """
         self._calls.put((call, done))
 
     def _run(self) -> None:

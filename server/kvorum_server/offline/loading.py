@@ -50,8 +50,10 @@ class RestoreError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestoredGroup:
-    """A Raft group that is being restored from a backup. ``replica`` is the id of its replica on
-    this node, or None. ``space`` is the storage key prefix of its rows.
+    """A Raft group that is being restored from a backup.
+
+    ``replica`` is the id of the group's replica on this node, or None if there is none. ``space``
+    is the number that prefixes the group's keys in the storage engine.
 
     ``meta`` is the group's starting position. The catalog has none.
     """

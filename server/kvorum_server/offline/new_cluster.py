@@ -197,8 +197,11 @@ def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
 
 
 def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> CatalogMachine:
-    """Load the catalog's state machine (members, placement and accounts) from `engine`, apply the
-    remaining log entries of `replica` in memory, and return the state machine.
+    """Return the up-to-date state machine of the cluster's metadata (members, replica assignments
+    and accounts).
+
+    `replica` is this node's replica of the metadata group. Its state is loaded from `engine`, and
+    its unapplied log entries are then applied in memory.
     """
     machine = CatalogMachine(
         space=replica.space, overlay=Overlay(engine), config=Config(), bootstrap=old
@@ -210,8 +213,10 @@ def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> Cat
 def _partitions(
     engine: Engine, old: Bootstrap, held: Mapping[GroupId, RecoveredReplica]
 ) -> dict[GroupId, KvMachine]:
-    """Return the state machine of each partition among this node's replicas `held`, by group. Each
-    is loaded from `engine`, and its remaining log entries are applied in memory.
+    """Return the up-to-date state machine of each data partition on this node, by group id.
+
+    `held` has this node's replicas. The state of each is loaded from `engine`, and its unapplied
+    log entries are then applied in memory.
     """
     machines = {}
     config = with_cluster_settings(Config(), old)
@@ -237,12 +242,12 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return a time on the cluster's clock (ms) after the deadline of every pending transaction
-    whose outcome the lost partition `group` decides. Return 0 if there is no such transaction.
+    """Return a time just after the latest deadline of the pending transactions that the lost
+    partition `group` was coordinating. Return 0 if there are none.
 
-    These are the transactions whose primary partition is `group`.
-
-    A replacement partition that starts at this time aborts them when it is first queried.
+    The time is in milliseconds on the cluster's clock. A transaction's coordinator is its primary
+    partition, which decides the outcome. A replacement partition that starts at this time aborts
+    these transactions when it is first queried.
     """
     return max(
         (
@@ -258,9 +263,11 @@ def _time_after_pending_deadlines(
 def _torn_transactions(
     found: Mapping[GroupId, Sequence[TransactionInfo]], lost: Collection[GroupId]
 ) -> Iterator[str]:
-    """Yield a warning for each cross-partition transaction that the recovery may leave incomplete.
-    Such a transaction may lose its outcome or some of its writes. `found` has the transactions of
-    each surviving partition. `lost` lists the other partitions.
+    """Yield a warning for each cross-partition transaction that may lose its outcome or some of its
+    writes when a new cluster is created from one surviving node.
+
+    `found` maps each surviving partition to its transactions. `lost` lists the partitions that did
+    not survive.
     """
     waiting = {
         (group, one.transaction.number)
@@ -346,7 +353,8 @@ def recovery(
     cluster_id: bytes,
     revision: int,
 ) -> list[Record]:
-    """Return the log records that make `survivor` the only member of a new cluster.
+    """Return the write-ahead log records that make the surviving node the only member of a new
+    cluster, after the old cluster has permanently lost its quorum.
 
     They are a new bootstrap record and two entries for each group.
 

@@ -108,8 +108,9 @@ def _prompt(prompt: str) -> str:
 
 
 def skip_entry(data: Path, name: EntryName) -> None:
-    """Make the stopped node with the data directory `data` skip the log entry that `name`
-    identifies. A record is added to the write-ahead log, so that the entry is applied as a no-op.
+    """Mark one Raft log entry to be applied as a no-op, by adding a record to a stopped node's
+    write-ahead log. `data` is the node's data directory. `name` holds the entry's group, index and
+    checksum.
 
     An entry that crashes apply stops every replica at the same index on every start. Replicas stay
     identical only if all of them skip it, so this must run on every node that holds the group. The

@@ -43,7 +43,9 @@ class Findings:
         self.count = 0
 
     def add(self, file: str, offset: int | None, message: str) -> None:
-        """Record one instance of corruption."""
+        """Count a corruption found at `offset` in `file`. Keep its details for the report, unless
+        ``FINDINGS_MAX`` corruptions are already kept.
+        """
         self.count += 1
         if len(self.kept) < FINDINGS_MAX:
             self.kept.append(Finding(file, offset, message))

@@ -143,7 +143,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def restore(wanted: Restore, report: Report) -> dict[str, object]:
-    """Create the data directory and return a summary of its contents.
+    """Create a node's data directory from a backup file. Return a summary of the restored data.
 
     Raise BackupError for an invalid file, ConfigError for invalid options, and RestoreError,
     StorageError or OSError for problems with the directory. A failure leaves nothing behind.
@@ -186,7 +186,11 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
 
 
 def _check_target(data: Path) -> None:
-    """Raise RestoreError unless `data` is missing or empty and can be replaced atomically."""
+    """Raise RestoreError if a backup cannot be restored into the directory at the path `data`. The
+    directory must be missing or empty, and must not be a mount point.
+
+    Also raise RestoreError if the temporary directory of another restore exists.
+    """
     if data.is_mount():
         raise RestoreError(
             f"{data} is a mount point, which cannot be replaced in one step; "
@@ -222,7 +226,8 @@ def _check_header(header: BackupHeader, name: str) -> None:
 
 @contextlib.contextmanager
 def _staging(data: Path) -> Iterator[Path]:
-    """Yield a temporary directory, and rename it to `data` if the ``with`` block succeeds.
+    """Yield a temporary directory in which to build the restored data directory. If the ``with``
+    block succeeds, rename the temporary directory to the final path, `data`.
 
     The directory ``<data>.restoring`` is synced and then renamed. It is removed on failure. A crash
     leaves it behind, under a name that no node is configured to use.
@@ -250,9 +255,9 @@ def _sync_directory(path: Path) -> None:
 def _write_log(
     path: Path, identity: int, bootstrap: Bootstrap, groups: dict[GroupId, RestoredGroup]
 ) -> None:
-    """Create the write-ahead log of a restored node in `path`. The log holds the cluster's initial
-    members and settings (`bootstrap`), the node's replicas, and each one's restored data as an
-    installed snapshot.
+    """Create the write-ahead log of a restored node in `path`. The log records the cluster's
+    initial members and settings (`bootstrap`) and the node's replicas. The restored data of each
+    replica is recorded as an installed snapshot.
 
     Each snapshot is at an index that the old cluster never reached (see ``kv/group_view.py``). The
     catalog has no rows; as in any new cluster, it builds them from the bootstrap record.
@@ -352,7 +357,9 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """Add the command-line options for settings that a restore can change, such as revisions."""
+    """Add the command-line options that make the restored cluster differ from the backup. They
+    raise its revisions, set its write quorum, or omit its users.
+    """
     options.add_argument(
         "--revision-bump",
         type=_number(1, REVISION_BUMP_MAX),

@@ -137,8 +137,11 @@ class RowCheck:
         }
 
     def run(self, advanced: Callable[[int], None]) -> None:
-        """Verify every stored key-value pair of the replica. The progress callback `advanced` is
-        called periodically with the number of pairs verified so far.
+        """Check that every stored key-value pair of the replica is well-formed and consistent with
+        the others.
+
+        `advanced` is a progress callback. It is called periodically with the number of pairs
+        checked so far.
 
         Raise EngineDamage if the engine cannot read a row.
         """
@@ -305,11 +308,10 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Check that a key's history has no gap: raise InvalidRow if the key has no version or
-        deletion at revision `superseding`.
+        """Raise InvalidRow if a key's history has a gap. An old version of the key records the
+        revision that replaced it, so a newer version or a deletion must be stored at that revision.
 
-        An older version of the key records that it was replaced at that revision. `escaped` is the
-        key in its storage encoding.
+        `superseding` is that revision. `escaped` is the key in its storage encoding.
         """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
@@ -350,10 +352,10 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check a stored watch event against the key-value data. Raise InvalidRow if the key has no
-        current or past version for the event's `revision`.
+        """Check that a stored watch event refers to a stored version of the key that it reports.
+        Raise InvalidRow if that key has no current or past version at the event's revision.
 
-        `escaped` is the key in its storage encoding.
+        `escaped` is the event's key in its storage encoding.
         """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
@@ -467,8 +469,8 @@ class RowCheck:
         _parsed(Result, row[DIGEST_BYTES:])
 
     def _event_at(self, revision: int, chunk: int, offset: int) -> tuple[bytes, bytes] | None:
-        """Read one stored watch event. Return its key and its key version, both in storage
-        encoding, or None if there is no such event.
+        """Read one stored watch event, and return (key, value with its metadata) in their storage
+        encoding. Return None if there is no such event.
 
         The event is at `offset` in the row number `chunk` of the events that include `revision`.
         """
@@ -513,8 +515,8 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
 
 
 def _parses(message: type[Message]) -> Callable[[bytes, bytes], None]:
-    """Return a function of (key, value) that checks that the value is a valid protobuf message of
-    the type `message`.
+    """Return a validator for stored key-value pairs. The validator checks that the value can be
+    parsed as the given protobuf class.
     """
 
     def check(_: bytes, row: bytes) -> None:

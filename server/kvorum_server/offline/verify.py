@@ -85,11 +85,15 @@ def parse_entry_position(word: str) -> tuple[GroupId, int]:
 
 
 def _no_progress(what: str, done: int, count: int) -> None:
-    """Discard progress reports."""
+    """Do nothing. This is the progress callback for a run that shows no progress bar."""
 
 
 def _bar(what: str, done: int, count: int) -> None:
-    """Draw a one-line progress bar, and erase it on completion."""
+    """Draw a one-line progress bar on standard error, and erase it on completion.
+
+    `what` is the bar's label. `done` is the number of finished items, and `count` is the total, or
+    0 if unknown.
+    """
     filled = BAR_CELLS * done // count if count else 0
     bar = f"[{'=' * filled}{' ' * (BAR_CELLS - filled)}] {done} of {count}" if count else f"{done}"
     end = "\r\x1b[K" if count and done == count else ""
@@ -241,11 +245,11 @@ def _has_state(directory: Path) -> bool:
 
 @contextmanager
 def _shadow(directory: Path) -> Iterator[Path]:
-    """Yield a temporary directory from which to open the RocksDB database in `directory`. It holds
-    copies of a few files and symbolic links to the others.
+    """Yield a temporary mirror of the RocksDB database in `directory`, so that the database can be
+    opened without changing the original.
 
     RocksDB and its binding create files even when opened read-only, and these must not go into the
-    data directory.
+    data directory. The files named in ``_COPIED`` are copied, and the others are symbolic links.
     """
     with tempfile.TemporaryDirectory(prefix="kvorum-verify-") as name:
         shadow = Path(name)

@@ -61,7 +61,8 @@ class MalformedFrame(ValueError):
 
 
 def encode_frame(envelopes: Iterable[Envelope]) -> bytes:
-    """Encode `envelopes` as a PeerFrame, with heartbeats first.
+    """Serialize Raft messages for one peer as a single PeerFrame protobuf. Heartbeats come before
+    the other messages.
 
     >>> frame = encode_frame([Envelope(1, 1, 2, TimeoutNow(term=3))])
     >>> decode_frame(frame)
@@ -296,8 +297,8 @@ def _decode_snapshot_chunk(proto: peer_pb2.SnapshotChunk) -> SnapshotChunk:
 
 
 def _plain(value_type: type[Any]) -> tuple[Any, Any]:
-    """Return the functions that convert the message class `value_type` to and from its protobuf.
-    Both must have the same fields, and all fields must be scalars.
+    """Return (encode, decode) functions that convert between the Python class `value_type` and its
+    protobuf message. The class and the protobuf must have the same fields, all of them scalars.
     """
     names: tuple[str, ...] = value_type.__match_args__
 

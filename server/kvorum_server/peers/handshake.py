@@ -121,8 +121,10 @@ def validate_hello(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Check whether this node may communicate with a peer, and raise HandshakeRejected if not.
-    `own` describes this node, and `other` is the peer's handshake message.
+    """Validate a peer's handshake message, and raise HandshakeRejected if this node must not
+    communicate with the peer.
+
+    `own` describes this node. `other` is the peer's handshake message.
 
     `before` is the previous hello from the same identity. `reached` is the highest log position
     that the peer has reported to this process.
@@ -173,8 +175,10 @@ def validate_hello(
 
 
 def check_certificate(other: PeerHello, certified: str) -> None:
-    """Raise NotExpected if the peer has a certificate and its handshake message gives a different
-    name.
+    """Raise NotExpected if the node name in a peer's handshake message differs from the name in the
+    peer's TLS certificate.
+
+    `certified` is the name in the certificate. If it is empty, nothing is checked.
     """
     if certified and other.name != certified:
         raise NotExpected(
@@ -198,10 +202,11 @@ def check_removed_name(own: LocalNode, other: PeerHello) -> None:
 
 
 def _is_another_copy(hello: PeerHello, before: PeerHello) -> bool:
-    """Return whether two handshake messages with the same node identity come from different copies
-    of one data directory. `hello` is the new message and `before` an earlier one.
+    """Return whether two handshake messages with the same node id come from different copies of one
+    data directory. They do if a new process reports a start count that has not increased.
 
-    The start count in a data directory must increase with every new process.
+    The start count is stored in the data directory and increases with every start. `hello` is the
+    new message, and `before` is an earlier one.
     """
     return hello.boot < before.boot or (
         hello.boot == before.boot and hello.process != before.process
@@ -241,8 +246,8 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
 
 
 def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
-    """Validate a peer's handshake message `other` when this node already belongs to a cluster.
-    Raise HandshakeRejected if the peer must not connect.
+    """Validate a peer's handshake message when this node already belongs to a cluster. Raise
+    HandshakeRejected if the peer must not connect.
 
     The bootstrap record proves membership. A peer that has it and was not removed is accepted, even
     if the local catalog does not list the peer yet.
@@ -283,8 +288,10 @@ def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) 
 
 
 def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
-    """Return the name of the first server option that the two nodes set to different values, or
-    None.
+    """Return the name of the first consensus option that this node and a peer set to different
+    values, or None if there is no conflict.
+
+    `own` describes this node. `other` is the peer's handshake message.
     """
     return next(
         (
@@ -332,8 +339,10 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether the node id `identity` is in the cluster's member list, which is taken from
-    `own`. If `name` is given, the member must also have that name.
+    """Return whether the cluster has a member with the given node id (`identity`). If `name` is not
+    empty, the member must also have that name.
+
+    `own` describes this node and supplies the member list.
     """
     if own.bootstrap is None:
         return False

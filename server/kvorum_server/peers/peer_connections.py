@@ -59,7 +59,9 @@ class PeerConnections:
         return {identity: seconds for identity, seconds in times.items() if seconds is not None}
 
     def node_using(self, serial: str) -> str:
-        """Return the name of the connected peer that presented this certificate, if any."""
+        """Return the name of the connected peer whose TLS certificate has the serial number
+        `serial`, or an empty string if there is none.
+        """
         for transport in self._transports.values():
             names = transport.names if isinstance(transport, AnyStream) else transport.caller.names
             if names.serial == serial:
@@ -102,7 +104,9 @@ class PeerConnections:
     # --- Dialling ---
 
     def dial(self, address: str) -> None:
-        """Start a task that maintains a stream to `address`."""
+        """Start an asyncio task that connects to the peer at `address` and reconnects after a
+        disconnect.
+        """
         self._spawn(self._keep_connected(Dialling(self.streams, address, random.random)))
 
     async def _keep_connected(self, dialling: Dialling) -> None:
@@ -185,8 +189,8 @@ class PeerConnections:
             await context.abort(Status[decision.status], decision.reason)
 
     async def _await_redial(self, identity: NodeId) -> None:
-        """Wait for the disconnected peer `identity` to reconnect. Report it as lost if it has not
-        reconnected when the grace period ends.
+        """Give a disconnected peer a short time to reconnect. If it has not reconnected by then,
+        notify this node's replicas of the disconnect.
         """
         await asyncio.sleep(self.streams.grace_seconds(random.random()))
         self.streams.report_lost(identity)

@@ -63,8 +63,8 @@ class RejectedByPeer(Exception):
 
 
 class LocalPeer(Protocol):
-    """The interface through which ``PeerStreams`` gets this node's handshake data and peer
-    addresses, and creates a new cluster.
+    """The information about this node that is needed to connect to other nodes: its handshake data
+    and the addresses of its peers. The interface also has a method to create a new cluster.
     """
 
     def introduction(self) -> LocalNode:
@@ -81,8 +81,9 @@ class LocalPeer(Protocol):
         ...
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return the record of a new cluster's initial members and settings if this node must
-        create the cluster now. Otherwise return None.
+        """Return the record of a new cluster's initial members and settings, once all initial nodes
+        have connected. Return None before that, or if this node is not responsible for creating the
+        cluster.
 
         `fresh` has the handshakes of the connected nodes that belong to no cluster yet. The record
         is returned only once.
@@ -154,8 +155,9 @@ class Dialling:
         """How long to wait for the peer to dial, if dialling is its responsibility."""
 
     def pause(self) -> float | None:
-        """Return the seconds to wait before the next connection attempt. Return None if this node
-        should no longer connect to the address.
+        """Return the seconds to wait before the next attempt to connect to this peer. Return None
+        to stop trying, because the peer's address is no longer listed or this node is shutting
+        down.
         """
         if self._backoff:
             backoff, self._backoff, self._wanted = self._backoff, 0.0, None
@@ -257,14 +259,16 @@ class PeerStreams:
                 self._dial(address)
 
     def known(self, address: str) -> Contact | None:
-        """Look up `address` in this node's list of peers, and return the peer listed for it. Return
-        None if there is none, or if this node is shutting down.
+        """Return the name, id and address of the peer that this node expects at `address`, as a
+        ``Contact``. Return None if no peer is expected there, or if this node is shutting down.
         """
         return None if self._is_closing else self._contacts.get(address)
 
     def stop_dialling(self, address: str, lost: NodeId) -> None:
-        """Stop trying to connect to `address`, and report its peer as disconnected. `lost` is the
-        id of the node that was last connected at that address.
+        """Stop trying to connect to `address`, and notify this node's replicas that the peer there
+        has disconnected.
+
+        `lost` is the id of the node that was last connected at that address.
         """
         self._dialled.discard(address)
         self.report_lost(lost)
@@ -292,7 +296,7 @@ class PeerStreams:
     # --- Sending ---
 
     def send(self, peer: NodeId, envelopes: list[Envelope]) -> None:
-        """Queue the messages `envelopes` for sending to the node `peer`. Drop them instead if that
+        """Queue Raft messages for sending to the node with the id `peer`. Drop the messages if that
         node is not connected or its send queue is full.
         """
         stream = self._streams.get(peer)
@@ -407,9 +411,10 @@ class PeerStreams:
         return StreamDecision(hello, status=status, reason=str(error))
 
     def answered(self, contact: Contact, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate the handshake reply `first` from the peer `contact`, to which this node has
-        connected. Return whether to keep the stream or close it, and the reason for closing it.
+        """Validate a peer's handshake reply on a stream that this node has opened. Return whether
+        to keep the stream and, if not, the reason for closing it.
 
+        `contact` is the peer that this node expected to reach. `first` is the encoded reply.
         `certified` is the name in the peer's certificate, or empty without TLS.
         """
         peer = contact.name or contact.address
@@ -457,8 +462,11 @@ class PeerStreams:
         return StreamDecision(hello, is_established=is_established and not self._is_closing)
 
     def failed(self, contact: Contact, status: str, reason: str) -> None:
-        """Log that connecting to the peer `contact` failed with the gRPC `status` and `reason`,
-        before the handshake completed. If the peer rejected this node, this node may also stop.
+        """Log that a connection to a peer failed before the handshake completed. `status` and
+        `reason` are the gRPC status and its message.
+
+        A rejection by the peer also stops this node if this node has not joined a cluster yet, or
+        if most peers reject it and none is connected.
         """
         peer = contact.name or contact.address
         if status == REFUSED:
@@ -497,8 +505,8 @@ class PeerStreams:
 
     def _may_exchange(self, hello: PeerHello) -> bool:
         """Return whether this node may exchange messages with the peer that sent the handshake
-        `hello`. It may not if it belongs to a cluster and the peer is a new node that is not a
-        member yet.
+        `hello`. The result is False only if this node belongs to a cluster and the peer is a new
+        node that is not a member yet.
         """
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
@@ -587,8 +595,9 @@ class PeerStreams:
             self._expelled(str(rejection))
 
     def _warn_once(self, event: str, peer: str, kind: str, reason: str) -> None:
-        """Log the warning `event` about `peer`, but suppress repetitions. The warning is logged
-        again only when `kind`, a string that identifies its cause, changes.
+        """Log a warning about `peer`, unless the last such warning had the same cause.
+
+        `event` is the name of the log event. `kind` is a string that identifies the cause.
         """
         if self._warned.get((event, peer)) == kind:
             return
@@ -696,16 +705,18 @@ class PeerStreams:
         return ACCEPT_GRACE_SECONDS + random * self.retry_seconds_max
 
     def report_lost(self, identity: NodeId) -> None:
-        """Report a peer as disconnected, unless a new stream to it exists."""
+        """Notify this node's replicas that a peer has disconnected, unless the peer has already
+        reconnected. `identity` is the peer's node id.
+        """
         if identity in self._reported and identity not in self._streams:
             self._reported.discard(identity)
             self._post(PeerDisconnected(identity))
 
 
 def _is_misrouted(contact: Contact, hello: PeerHello) -> bool:
-    """Return whether connecting to the host name of `contact` reached a node whose handshake
-    `hello` advertises a different address, as happens with stale DNS. Always False for an IP
-    address.
+    """Return whether a peer's host name led to the wrong node, as happens with stale DNS records.
+    The node is wrong if its handshake advertises an address other than ``contact.address``. Always
+    return False if ``contact.address`` is an IP address.
     """
     is_name = not is_literal(split_address(contact.address)[0])
     return is_name and hello.address != contact.address

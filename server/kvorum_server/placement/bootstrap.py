@@ -183,12 +183,15 @@ def bootstrap_error(bootstrap: Bootstrap, protocols: Collection[str]) -> str | N
 
 
 def choices_of(bootstrap: Bootstrap) -> dict[str, str]:
-    """Return the cluster's consensus options, formatted as an operator would write them."""
+    """Return the values of the options ``consensus`` and ``write_quorum`` with which the cluster
+    was created, as strings by option name.
+    """
     return {"consensus": bootstrap.protocol, "write_quorum": str(bootstrap.write_quorum)}
 
 
 def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, str]:
-    """Return the consensus options that are set in `config`.
+    """Return the values of the options ``consensus`` and ``write_quorum`` in `config`, as strings
+    by option name. Omit an option that is not set.
 
     A node accepts the cluster's value for an option that is not set. If the node bootstraps the
     cluster (`is_bootstrapper`), its defaults count as set.

@@ -86,8 +86,10 @@ class CatalogMachine:
         auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """Load the cluster's metadata from the storage keys with the prefix number `space`. If
-        there are none, create it from `bootstrap`, the cluster's initial members and settings.
+        """Load the cluster's metadata from storage. If none is stored, create it from `bootstrap`,
+        the record of the cluster's initial members and settings.
+
+        `space` is the number that prefixes the metadata's keys in the storage engine.
 
         `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
         why auth cannot be enabled; both return None if there is no obstacle. They are called only
@@ -128,8 +130,8 @@ class CatalogMachine:
         """Whether the token signing key must be replaced to invalidate an old password's tokens."""
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return an empty list: no command has to wait, because the catalog (the metadata group)
-        has no locks.
+        """Return the indexes of the commands that must wait for locked keys. The list is always
+        empty, because the catalog (the metadata group) has no locks.
         """
         return []
 
@@ -207,8 +209,8 @@ class CatalogMachine:
         return None
 
     def _check_not_in_use(self, text: str) -> Error | None:
-        """Check that the certificate with the serial number `text` may be revoked. Return an Error
-        if the number is invalid or a node uses the certificate, otherwise None.
+        """Return an Error if a certificate must not be revoked, because a node uses it or its
+        serial number is invalid. Otherwise return None. `text` is the unparsed serial number.
 
         Revoking a node's certificate would disconnect the node, and the cluster might then lack the
         quorum to undo it.
@@ -254,8 +256,8 @@ class CatalogMachine:
         return results
 
     def _execute(self, submission: Submission, index: int) -> Error | None:
-        """Apply the command `submission` to the cluster's metadata. Return an Error if it is
-        rejected, or None on success.
+        """Apply one command from the Raft log to the cluster's metadata. Return an Error if the
+        command is rejected, or None on success.
         """
         if submission.session:
             return Error(
@@ -326,11 +328,11 @@ class CatalogMachine:
     def _write_changed(
         self, table: Table, before: Mapping[str, Message], after: Mapping[str, Message]
     ) -> None:
-        """Update the account records in `table`, such as users or roles, from the old set `before`
-        to the new set `after`. Write only new and changed records, and delete those that `after`
-        lacks.
+        """Write the new and changed account records, such as users or roles, to the storage table
+        `table`. Delete the records that were removed.
 
-        Messages are compared with ``is``, because there may be thousands.
+        `before` and `after` map names to the old and the new records. Records are compared with
+        ``is``, because there may be thousands.
         """
         for name in before.keys() - after.keys():
             self._overlay.delete(self._key(table, name.encode()))
@@ -375,8 +377,8 @@ class CatalogMachine:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
-        """Update a cluster member's record with the values in the command `described`: its name,
-        address, zone, weight and newest supported data format version.
+        """Apply a SetMember command, which updates a cluster member's name, address, zone, weight
+        and newest supported data format version.
         """
         member = self.roster.members.get(described.identity)
         if member is None:
@@ -453,11 +455,13 @@ class CatalogMachine:
         return result
 
     def members(self) -> list[MemberInfo]:
-        """Return all members, including leaving ones, sorted by identity."""
+        """Return all cluster members, including those that are being removed, sorted by node id."""
         return [self.roster.members[identity] for identity in sorted(self.roster.members)]
 
     def placement(self, group: GroupId) -> Placement:
-        """Return the nodes that should hold the replicas of `group`."""
+        """Return the nodes that are assigned to hold the replicas of the Raft group `group`. The
+        group's actual membership may lag behind this assignment.
+        """
         return self.roster.placements[group]
 
     @property
@@ -470,12 +474,13 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the periodic commands that the leader should propose now. While auth is enabled, a
-        no-op is proposed at intervals, so that the cluster's clock is saved in the log. `log_time`
-        is that clock's current value in milliseconds.
+        """Return the periodic commands that the leader should propose now: one no-op at intervals
+        while auth is enabled, otherwise none. The no-op saves the cluster's clock, by which login
+        tokens expire.
 
-        Tokens expire by that clock, and only the timestamp of the last entry is stored. A restarted
-        cluster and ``kvorum-server token`` both continue from that timestamp.
+        `log_time` is that clock's current value in milliseconds. Only the timestamp of the last
+        entry is stored. A restarted cluster and ``kvorum-server token`` both continue from that
+        timestamp.
         """
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]
@@ -542,8 +547,10 @@ class CatalogMachine:
                 yield self._key(table, suffix), message.SerializeToString(deterministic=True)
 
     def _write(self, before: dict[bytes, bytes], after: dict[bytes, bytes]) -> None:
-        """Update the cluster's metadata in storage from the old rows `before` to the new rows
-        `after`. Write only new and changed rows, and delete the rows that `after` lacks.
+        """Write the new and changed rows of the cluster's metadata to storage, and delete the rows
+        that were removed.
+
+        `before` holds the old rows, and `after` holds the new ones.
         """
         for key in before.keys() - after.keys():
             self._overlay.delete(key)

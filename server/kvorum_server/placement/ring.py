@@ -57,8 +57,8 @@ def points_of(number: int) -> tuple[int, ...]:
 
 
 def distance(token: int, node: RingNode) -> float:
-    """Return how far `node` is from the position `token` on the consistent hashing ring. The result
-    is the clockwise distance to the node's next position, divided by the node's weight.
+    """Return the clockwise distance on the consistent hashing ring from the position `token` to the
+    nearest of the positions that `node` owns. The distance is divided by the node's weight.
     """
     points = points_of(node.number)
     point = points[bisect_left(points, token) % POINTS]
@@ -224,7 +224,9 @@ class _Layout:
         return not self._fits(group, node), is_full
 
     def excess(self) -> dict[NodeId, float]:
-        """Return each node's number of replicas minus its target number, which may be negative."""
+        """Return, for each node, how many more replicas it holds than its fair share. The value is
+        negative for a node that holds fewer.
+        """
         return {node: len(self._groups[node]) - share for node, share in self._shares.items()}
 
     def movable_replica(
@@ -313,9 +315,9 @@ def _next_chain(
     excess: Mapping[NodeId, float],
     movable: Callable[[NodeId, NodeId, Collection[GroupId]], GroupId | None],
 ) -> tuple[Move, ...]:
-    """Return the shortest chain of moves that takes one replica (or leader role) from an overloaded
-    node and gives one to an underloaded node. Each move is a (group, source node, target node)
-    tuple. Return an empty tuple if no chain exists.
+    """Return the shortest sequence of moves that shifts one replica (or leader role) from a node
+    with too many to a node with too few. Each move is a (group, source node, target node) tuple.
+    Return an empty tuple if no such sequence exists.
 
     One move is usually enough. More are needed if the overloaded node has no group that the
     underloaded one may hold. No group moves twice in a sequence.

@@ -298,8 +298,9 @@ class Roster:
         self._take_seats(member, version, immediately=not self.is_spread)
 
     def drain(self, command: DrainMember) -> None:
-        """Mark a member as draining, so that its partitions move to other nodes while it stays in
-        the cluster. If ``command.undo`` is set, clear the mark instead.
+        """Mark the cluster member ``command.name`` as draining: its partition replicas move to
+        other nodes, but it remains a member. If ``command.undo`` is true, cancel the draining
+        instead.
         """
         member = self._known(command.name)
         if member.leaving_since:
@@ -336,7 +337,8 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Mark `member` as leaving the cluster, and start removing the replicas that it holds.
+        """Start removing `member` from the cluster: mark it as leaving, and begin to unassign its
+        replicas.
 
         Its partition replicas are unassigned now if `immediately` is set, or else when the planner
         moves them. Its catalog replica is unassigned last.
@@ -463,8 +465,8 @@ class Roster:
 
 
 def _unseat(placement: Placement, identity: NodeId, version: int) -> None:
-    """Remove the node `identity` from `placement`, the list of nodes that should hold a replica of
-    one group. Do nothing if it is not listed.
+    """Remove a node from `placement`, the list of nodes that should hold the replicas of one Raft
+    group. Do nothing if the node is not listed. `identity` is the node's id.
     """
     seats = [seat for seat in placement.seats if seat.identity != identity]
     if len(seats) < len(placement.seats):

@@ -30,7 +30,8 @@ UNKNOWN_SENDERS_MAX = 16
 
 
 class ReplicaBase:
-    """A replica's consensus core and state machine, with methods to send messages and replies.
+    """The base class of a replica. It holds the replica's consensus algorithm (such as Raft) and
+    state machine, and sends messages to other replicas and replies to clients.
 
     ``space`` identifies the key prefix under which the storage engine holds the rows of
     ``machine``.
@@ -87,13 +88,16 @@ class ReplicaBase:
         return self.consensus.leader == self.replica and not self.consensus.rebuilding
 
     def is_fresh(self, staleness_ms_max: int) -> bool:
-        """Return whether the applied state is known to be at most `staleness_ms_max` old."""
+        """Return whether this replica was known to be up to date with the leader at some time in
+        the last `staleness_ms_max` milliseconds.
+        """
         fresh_at = self.consensus.status().fresh_at
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Estimate what the group's clock showed `milliseconds` ago. That clock is the timestamp
-        that the leader writes into log entries. The estimate may be too late.
+        """Estimate the timestamp that the leader would have written into a log entry at an earlier
+        moment. `milliseconds` is how long ago that moment was. The estimate may be later than the
+        true value.
 
         A follower adds the time since it was last known to be up to date.
         """
@@ -104,14 +108,16 @@ class ReplicaBase:
     # --- Log and state ---
 
     def append(self, kind: EntryKind, level: int, payload: bytes) -> Entry | ProposeRejection:
-        """Append a log entry if this replica is the leader. The entry's timestamp is the current
-        time on the Raft group's clock.
+        """Append an entry to the Raft log, with the current timestamp, and return the entry. Return
+        a ProposeRejection if this replica cannot append, for example because it is not the leader.
+
+        The timestamp is :attr:`log_time`, the Raft group's clock in milliseconds.
         """
         return self.consensus.propose(kind, self.log_time, level, payload)
 
     def meta(self) -> SnapshotMeta:
-        """Return the metadata for a snapshot of this replica: the index and term of the last
-        applied entry, the replicated clock's time in milliseconds, and the group's membership.
+        """Return the metadata for a snapshot of this replica: the index, term and timestamp (in
+        milliseconds) of the last applied log entry, and the Raft group's membership.
         """
         index, term = self.applied
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
@@ -155,7 +161,9 @@ class ReplicaBase:
         return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
 
     def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:
-        """Send `message` immediately. A message to this replica is handled directly."""
+        """Send `message` to the replica `target` in the same Raft group, without waiting for a log
+        write. If `target` is this replica, handle the message directly.
+        """
         if target == self.replica:
             self.step_consensus(self.replica, message, outbox)
             return

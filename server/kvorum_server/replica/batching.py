@@ -102,7 +102,9 @@ class Admitted:
 
 
 def error_result(code: ErrorCode, message: str, **details: str | int) -> bytes:
-    """Return an encoded Result with the given error."""
+    """Return a serialized Result protobuf that reports an error to a client. `details` sets further
+    fields of the Error protobuf.
+    """
     error = Error(code=code, message=message, **details)  # type: ignore[arg-type]
     return Result(error=error).SerializeToString()
 
@@ -200,8 +202,8 @@ def _needs_no_space(submission: Submission) -> bool:
 
 
 def _stores_nothing(txn: Txn) -> bool:
-    """Return whether both branches of `txn` only read or free space. Kubernetes, for example,
-    deletes every object with such a txn.
+    """Return whether `txn` adds no data: every operation in both branches either reads data or
+    frees storage space. Kubernetes, for example, deletes every object with such a transaction.
     """
     for operation in (*txn.success, *txn.failure):
         kind = operation.WhichOneof("operation")
@@ -226,8 +228,11 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Reject the two-phase commit Prepare commands among `submissions`, checking only the indexes
-    in `positions`. Return an encoded LOCKED error for each rejected command, by index.
+    """Return an encoded LOCKED error for each two-phase commit Prepare command whose keys an
+    earlier request is waiting for. The errors are keyed by the command's index in `submissions`.
+
+    `positions` lists the indexes of all commands, of any kind, that conflict with an earlier
+    request.
 
     Below feature level 5, no other command can be made to wait for a queued transaction.
     """
@@ -268,8 +273,8 @@ def _check_request_id(submission: Submission, level: int) -> Error | None:
 
 
 def only_renewals(admitted: Admitted) -> Admitted:
-    """Return the batch `admitted` unchanged if all its commands are lease keep-alives. Otherwise
-    reject all its commands, because only keep-alives may be sent in a high-priority (urgent) batch.
+    """Enforce that a high-priority (urgent) batch contains only lease keep-alives. Return the batch
+    unchanged if it does. Otherwise return a batch in which every command is rejected.
     """
     if all(one.WhichOneof("command") == "lease_keep_alive" for one in admitted.submissions):
         return admitted
@@ -284,7 +289,9 @@ def only_renewals(admitted: Admitted) -> Admitted:
 
 
 def _has_unknown_fields(message: CommandBatch | Submission) -> bool:
-    """Discard unknown fields at any depth of `message`, and return whether there were any."""
+    """Remove the protobuf fields that this release does not know from `message` and its nested
+    messages. Return whether any field was removed.
+    """
     size = message.ByteSize()
     message.DiscardUnknownFields()
     return bool(message.ByteSize() != size)
@@ -326,7 +333,9 @@ class Batcher:
         self.batches: list[Batch] = []
 
     def add(self, connection: int, admitted: Admitted) -> None:
-        """Queue the validated commands `admitted` of the client `connection` for a log entry."""
+        """Queue one client's validated commands, to be appended to the Raft log. `connection` is
+        the id of the client's connection.
+        """
         if not admitted.submissions:
             return
         submissions = admitted.submissions

@@ -81,7 +81,9 @@ class RoundRobin(Generic[Item]):
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
-        """Add `item` to the end of its connection's queue, or to the front if `first` is set."""
+        """Add `item` to the end of the queue of the client `connection`. With ``first=True``, add
+        it to the front instead.
+        """
         queue = self._paused.get(connection)
         if queue is None:
             queue = self._ready.get(connection)
@@ -258,8 +260,8 @@ class ReadQueue:
                 points.put(connection, request, read)
 
     def _run_point_reads(self, responses: "ReadResponses") -> None:
-        """Run queued single-key reads. Stop when the limit on reads or on reply bytes in
-        ``responses.budget`` is reached.
+        """Run the queued single-key reads, and add their results to `responses`. Stop early at the
+        limits on the number of reads and on reply bytes, which ``responses.budget`` holds.
         """
         budget = responses.budget
         while budget.points > 0 and budget.reply_bytes > 0 and self._points.is_ready:
@@ -357,7 +359,7 @@ class ReadQueue:
         read: PendingRead,
         result: Result,
     ) -> bool:
-        """Postpone the query `read` if `result` shows that a transaction has locked its keys.
+        """Postpone a query if its result shows that a transaction has locked the queried keys.
         Return True if the query will be retried later, or False if `result` is final.
 
         A linearizable read is retried as its client would retry it, ignoring locks acquired after
@@ -451,8 +453,8 @@ class ReadResponses:
         self._group = group
 
     def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
-        """Store `result`, the result of the query `read`, for sending to the client
-        `connection`.
+        """Store the result of one query until it is sent to the client. `connection` and `request`
+        are the ids of the client's connection and request.
         """
         encoded = result.SerializeToString()
         if connection > 0:

@@ -68,7 +68,9 @@ That allows one batch to append, one to acknowledge, and one in between.
 
 
 class Replica(ReplicaBase):
-    """Routes messages and ticks to a replica's components, and applies its committed entries."""
+    """One node's replica of a Raft group. It applies the committed log entries, and drives
+    consensus, client requests, snapshot transfers and consistency checks.
+    """
 
     def __init__(
         self,
@@ -179,8 +181,9 @@ class Replica(ReplicaBase):
     # --- Membership ---
 
     def reconfigure(self, configuration: Configuration, level: int) -> Entry | ProposeRejection:
-        """Append a log entry that changes the group's membership to `configuration`, and return it.
-        Return a ProposeRejection if this replica is not the leader or the change is not allowed.
+        """Append a log entry that changes the Raft group's membership to `configuration`, and
+        return the entry. Return a ProposeRejection if this replica is not the leader or the change
+        is not allowed.
         """
         return self.consensus.reconfigure(configuration, self.log_time, level)
 
@@ -199,8 +202,8 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has no work left. If its only work is sending Raft messages,
-        first move them to `outbox`.
+        """Return whether this replica has no work left. Sending Raft messages does not count as
+        work: if nothing else is pending, this method moves the messages to `outbox` itself.
 
         This is a fast path, because most incoming messages only update timestamps.
         """
@@ -268,8 +271,8 @@ class Replica(ReplicaBase):
         )
 
     def durable(self, held: SendAfterSync, outbox: Outbox) -> None:
-        """Handle a completed sync of the write-ahead log. Tell the consensus algorithm which
-        entries are now durable. Then send the messages in `held`, which had to wait for the sync.
+        """Handle a completed sync of the write-ahead log. Notify the consensus algorithm of the
+        entries that are now durable. Then send the Raft messages that had to wait for the sync.
         """
         index, term = held.last
         if index:
@@ -360,8 +363,9 @@ class Replica(ReplicaBase):
         )
 
     def wait_with_backlog(self) -> bool:
-        """Ask to postpone applying the committed entries, so that more of them can be applied in
-        one batch. Return False if they were postponed too often and must be applied now.
+        """Return True if this replica may delay applying its committed entries once more, so that
+        it can apply a larger batch later. Each call counts as one delay, and ``BACKLOG_TURNS_MAX``
+        delays are allowed.
         """
         self._turns_waited += 1
         return self._turns_waited <= BACKLOG_TURNS_MAX
@@ -400,8 +404,8 @@ class Replica(ReplicaBase):
         )
 
     def lose_state(self, outbox: Outbox) -> None:
-        """Mark this replica's state machine data as lost or corrupt. The replica stops serving from
-        it until a snapshot arrives.
+        """Mark this replica's state machine data as lost or corrupt. The replica serves no reads
+        until a snapshot has replaced that data.
         """
         if self.consensus.rebuilding:
             return

@@ -262,8 +262,10 @@ class Requests:
         results: list[bytes],
         outbox: Outbox,
     ) -> None:
-        """Send the `results` of the requests `ids` to the client `connection`. If this node
-        generated the commands itself, only record that they are no longer in flight.
+        """Send the results of completed commands to the client that submitted them. For commands
+        that this node generated itself, only record that they are no longer in flight.
+
+        `ids` holds the request id for each item of `results`.
         """
         if connection == THIS_NODE:
             self._own.subtract(ids)
@@ -479,8 +481,8 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Return `submission`, a command that this node generated, as an already validated batch of one
-    command. It can then share a log entry with client commands.
+    """Wrap a command that this node generated in a one-command batch, without validating it. The
+    command can then share a log entry with client commands.
 
     Its request id is its kind: the field number of the command in ``Submission``.
     """

@@ -149,8 +149,10 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Receives one snapshot from the leader, chunk by chunk and in order. Its rows are stored under
-    a new storage key prefix, numbered ``space``.
+    """Receives one snapshot from the leader, chunk by chunk and in order. The snapshot's rows are
+    stored apart from the replica's current data, under a new key prefix.
+
+    ``space`` is the number in that prefix.
 
     Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
     sender resumes from that chunk.

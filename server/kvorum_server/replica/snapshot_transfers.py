@@ -55,8 +55,9 @@ class CatchUp:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Count a timer tick in which the follower acknowledged no new entries, and periodically
-        schedule sending them again. Return False after `timeout_ticks` such ticks.
+        """Count a timer tick in which the follower made no progress, and periodically schedule
+        resending the unacknowledged log entries. Return False after `timeout_ticks` such ticks in a
+        row, otherwise True.
         """
         self.idle_ticks += 1
         self.is_due |= self.idle_ticks % RESEND_TICKS == 0
@@ -188,8 +189,8 @@ class SnapshotTransfers:
         self._replica.send(target, request, outbox)
 
     def keep(self, entry: Entry) -> None:
-        """Append the applied `entry` to ``LogTail``, if one exists. ``LogTail`` is a temporary
-        on-disk copy of the entries that followers need after installing a snapshot.
+        """Append an applied log entry to the temporary on-disk copy of the log, from which
+        followers catch up after installing a snapshot. Do nothing if no such copy is being kept.
         """
         if self._tail is not None:
             self._tail.add(entry)
@@ -368,8 +369,9 @@ class SnapshotTransfers:
 
     @property
     def in_progress(self) -> bool:
-        """Whether a snapshot transfer is pending, a follower is catching up after one, or the rows
-        of a finished or cancelled transfer await deletion.
+        """Whether this replica has unfinished snapshot work. That work is sending or receiving a
+        snapshot, sending a follower the log entries after one, or deleting stored rows that a
+        transfer has left unused.
         """
         return bool(
             self._senders

@@ -215,8 +215,9 @@ class StateCheck:
 
     @property
     def needs_ticks(self) -> bool:
-        """Whether the consistency check needs timer ticks. It does while a check is proposed or
-        running, and while this replica's hash may have to be sent to the leader again.
+        """Whether the consistency check, which compares hashes of the replicas' data, needs timer
+        ticks. It does while a check is proposed or running, and while this replica's hash may have
+        to be resent to the leader.
         """
         is_reporting = self._own is not None and self._own_ticks < RESENDS * RESEND_TICKS
         return is_reporting or self._hasher is not None or self._proposed_ticks > 0

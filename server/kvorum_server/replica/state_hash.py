@@ -38,8 +38,8 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
     """Yield a replica's storage rows, to be hashed and compared with those of other replicas. Yield
-    None in place of a row that is allowed to differ, such as compacted history, so that the caller
-    can still count it.
+    None in place of a row that may differ between replicas, such as compacted history. The None
+    lets the caller count that row toward its work limit.
 
     Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """
@@ -96,8 +96,9 @@ class StateHasher:
 
     def __init__(self, *, index: int, view: EngineSnapshot, space: int) -> None:
         """Prepare to hash a replica's data as of the log entry at `index`. `view` is a storage
-        snapshot taken after that entry was applied, and `space` is the number of the replica's key
-        prefix.
+        snapshot taken after that entry was applied.
+
+        `space` is the number that prefixes the replica's keys in the storage engine.
         """
         self.index = index
         self._view = view
