@@ -499,7 +499,9 @@ class CommandGroup(click.Group):
         self.params.extend(self.global_options)
 
     def make_context(self, *args: Any, **kwargs: Any) -> click.Context:
-        """Parse the arguments. Convert a broken pipe so that ``main`` handles it, not click."""
+        """Parse the command line. Raise `OutputClosed` if printing ``--help`` finds standard output
+        closed; click would otherwise handle that error itself.
+        """
         try:
             return super().make_context(*args, **kwargs)
         except BrokenPipeError:

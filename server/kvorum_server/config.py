@@ -113,8 +113,8 @@ class Config:
 
     http_hosts: str = _option(
         "",
-        "Additional host names (NAME,...) at which browsers may open the dashboard, such as the "
-        "name of a proxy. The nodes' own names are always allowed.",
+        "Additional host names (NAME,...) at which clients may use the dashboard and the HTTP "
+        "API, such as the name of a proxy. The nodes' own names are always allowed.",
     )
     dashboard_editing: str = _option(
         "off",

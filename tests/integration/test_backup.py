@@ -155,7 +155,7 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
             buffer = io.BytesIO()
             summary = await kv.backup(buffer)
             with pytest.raises(
-                InvalidRequest, match=r"group 2 cannot be excluded .* this one has a leader"
+                InvalidRequest, match=r"group 2 cannot be excluded .* it has a leader"
             ):
                 await kv.backup(io.BytesIO(), without=[2])
             assert len(summary.revisions) == 4

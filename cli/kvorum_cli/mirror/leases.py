@@ -41,8 +41,8 @@ class Leases:
         return [self._converted(entry) if entry.lease else entry for entry in entries]
 
     async def renew_all(self) -> None:
-        """Renew every lease that was copied to the destination cluster, so that none expires before
-        its source lease after the mirror stops.
+        """Renew every lease that was copied to the destination cluster. The mirror does this when
+        it stops, so that each copy lives at least as long as its original.
         """
         async with asyncio.TaskGroup() as group:
             for lease in self.held:
@@ -83,8 +83,9 @@ class Leases:
             if outside:
                 raise Stop(
                     Exit.CONFLICT,
-                    f"cannot copy lease {lease}: the destination uses the same id for the other "
-                    f"key {quoted(min(outside))}; revoke one of the leases, or wait until it ends",
+                    f"cannot copy lease {lease}: the destination has an unrelated lease with the "
+                    f"same id, which holds the key {quoted(min(outside))}; revoke one of the "
+                    "leases, or wait until it ends",
                 )
 
     async def _keep(self, lease: int, ttl: float) -> None:

@@ -45,7 +45,9 @@ class LeaseState(NamedTuple):
 
 
 class Interrupted(Stop):
-    """A cluster is unavailable or has compacted a needed revision. A new attempt may succeed."""
+    """The mirror cannot continue for now, because the source or destination cluster is unavailable
+    or has compacted a revision that the mirror was reading. It can start again.
+    """
 
     def __init__(self, line: str) -> None:
         super().__init__(Exit.UNAVAILABLE, line)

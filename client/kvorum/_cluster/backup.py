@@ -159,7 +159,7 @@ class _Backup:
 
     async def run(self) -> BackupSummary:
         """Write a snapshot of every partition to the backup file, then the checksum, and return a
-        summary. Partitions that were excluded as lost are written as empty.
+        summary. Partitions that the caller chose to omit are written as empty.
         """
         table = await self._caller.table("backup", self._timeout)
         if unknown := self._without.difference(table.groups):
@@ -226,8 +226,8 @@ class _Backup:
         for group in self._without:
             if leader_of(group, status) is not None:
                 raise InvalidRequest(
-                    f"group {group} cannot be excluded from the backup: only a lost group can be, "
-                    "and this one has a leader; include it in the backup"
+                    f"group {group} cannot be excluded from the backup, because it has a leader "
+                    "and is therefore available; include it in the backup"
                 )
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}

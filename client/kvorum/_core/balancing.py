@@ -36,11 +36,9 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing for `route`, a new queue of reads that any replica may serve.
-
-        Do nothing in the "sticky" balancing mode, in which the client keeps reading from one node.
-
-        The round-robin order starts at a random node.
+        """Configure the new request queue `route` to spread its stale reads over all replicas,
+        starting at a random node. Do nothing in the "sticky" balancing mode, in which the client
+        keeps reading from one node.
         """
         if self._spreads:
             route.is_spread = True

@@ -79,10 +79,9 @@ class LoopCall(Generic[T]):
         return task
 
     def abandon(self) -> None:
-        """Cancel the coroutine of this blocking client call, or undo its effect if it has finished.
-        Idempotent.
-
-        This is called when the calling thread no longer waits for the result.
+        """Stop this call, because the calling thread no longer waits for it. Idempotent. Cancel its
+        coroutine if that is still running. Otherwise run the call's undo function, if it has one,
+        which for example releases a lock that the call has acquired.
         """
         if self._is_abandoned:
             return

@@ -201,8 +201,8 @@ class _Level:
             yield entries
 
     def _common_prefix(self, key: bytes) -> bytes:
-        """Return `key` up to and including the first delimiter after the listed prefix, or empty
-        bytes if there is no such delimiter.
+        """Return the "subdirectory" that contains `key`: the start of `key`, through the first
+        delimiter that follows ``self.prefix``. Return empty bytes if no delimiter follows.
         """
         index = key.find(self._delimiter, len(self.prefix))
         return key[: index + len(self._delimiter)] if index >= 0 else b""

@@ -67,8 +67,9 @@ def parse_san_patterns(text: str) -> tuple[SanPattern, ...]:
         kind = kinds.get(given.lower())
         if kind is None or pattern.count("*") != 1:
             raise ValueError(
-                f"{shorten(part)!r} is not a valid pattern: write URI:, DNS: or email: and a name "
-                "with one * for the user, as in URI:spiffe://example.org/*"
+                f"{shorten(part)!r} is not a valid pattern: it must start with 'URI:', 'DNS:' or "
+                "'email:', and contain one * that matches the user name, as in "
+                "URI:spiffe://example.org/*"
             )
         prefix, _, suffix = (pattern.lower() if kind == "DNS" else pattern).partition("*")
         patterns.append(SanPattern(kind, prefix, suffix))

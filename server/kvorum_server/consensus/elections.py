@@ -57,8 +57,8 @@ class Elections(Protocol):
         ...
 
     def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Handle a won election: become the leader. If the protocol requires it, first fetch
-        missing log entries from a voter.
+        """Handle a won election. With Raft, become the leader immediately. With Multi-Paxos, first
+        fetch any missing log entries from a voter.
         """
         ...
 

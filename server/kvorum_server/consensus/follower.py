@@ -127,9 +127,8 @@ class Follower:
         core.send_after_sync(source, AppendResponse(core.term, True, matched_index=matched))
 
     def _send_log(self, source: ReplicaId, request: LogRequest) -> None:
-        """Send the newly elected candidate `source` the log entries that it has requested.
-
-        Only Multi-Paxos needs this, because it can elect a candidate whose log is incomplete.
+        """Send the log entries that the election winner `source` has requested. Only Multi-Paxos
+        needs this: unlike Raft, it can elect a node whose log is incomplete.
         """
         core = self.core
         log = core.log

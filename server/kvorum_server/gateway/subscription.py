@@ -184,9 +184,7 @@ class Relay:
         self._pump.flush_soon()
 
     def done(self) -> bool:
-        """Return whether the client library has signaled events or an error since the last
-        :meth:`take`.
-        """
+        """Return whether new watch events or an error have arrived since the last :meth:`take`."""
         return self._is_woken
 
     def set_result(self, result: object, /) -> None:
@@ -197,8 +195,8 @@ class Relay:
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Schedule event delivery, because this watch has failed. :meth:`take` raises the error
-        once the buffered events have been consumed.
+        """Notify the consumer that the watch on the other node has failed. :meth:`take` returns the
+        buffered events first, and then raises the error.
         """
         self.set_result(None)
 

@@ -312,8 +312,9 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the lock queue entry `own` is now first in line for its keys. Its request may
-        use the keys once the Raft log has been applied up to `last_index`.
+        """Record that the waiting request `own` is now the next one allowed to lock or write its
+        keys. It must still wait until the Raft log is applied up to `last_index`, because earlier
+        log entries may change those keys.
 
         Conflicting queue entries that have expired lose their priority.
         """

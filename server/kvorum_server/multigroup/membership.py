@@ -110,7 +110,9 @@ class MembershipManager:
     # --- Every tick ---
 
     def tick(self, outbox: Outbox) -> list[Replica]:
-        """Advance this node's pending membership changes. Return the replicas that were checked."""
+        """Compare the actual members of this node's Raft groups with the desired ones, and start
+        any change that is due. Return the replicas of the groups that were compared.
+        """
         self._ticks += 1
         is_for_all = self._ticks >= self._next_check_at()
         self._balancing.tick()

@@ -620,8 +620,9 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether every Raft group with leases has durably logged the time at which this node began
-        to stop. Leases expire by the timestamps in the log, so shutdown waits for this.
+        """Whether the current time is durably logged in every Raft group that has leases. A
+        stopping node waits for this. Leases age only by the timestamps in the log, so they would
+        otherwise last too long after a restart.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

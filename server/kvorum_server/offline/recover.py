@@ -124,7 +124,8 @@ def skip_entry(data: Path, name: EntryName) -> None:
         replica = check.replicas.get(name.group)
         if replica is None:
             raise ToolError(
-                f"this node has no replica of group {name.group}: there is nothing to skip here"
+                f"this node has no replica of group {name.group}, so it has no log entry of that "
+                "group to skip; run the command on a node that has one"
             )
         with state_of(data) as engine:
             row = engine.get(MetaRow.key(replica.space))
