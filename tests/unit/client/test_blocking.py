@@ -156,7 +156,7 @@ def twins(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
     for twin in kind.__subclasses__():
         (original,) = get_args(twin.__orig_bases__[0])
         original = get_origin(original) or original
-        if inspect.isclass(original) and twin not in (Client, BlockingEvent):
+        if inspect.isclass(original) and not issubclass(twin, Client | BlockingEvent):
             found.append((twin, original))
         found += twins(twin)
     return found

@@ -1,5 +1,6 @@
 """Tests for the client's membership methods, without a cluster."""
 
+import inspect
 from typing import Any
 
 import pytest
@@ -25,8 +26,8 @@ async def test_invalid_member_address_is_rejected(address: str, reason: str) -> 
 
 
 def test_client_inherits_member_methods() -> None:
-    assert AsyncClient.add_member is MemberMethods.add_member
-    assert AsyncClient.remove_member is MemberMethods.remove_member
+    assert inspect.unwrap(AsyncClient.add_member) is MemberMethods.add_member
+    assert inspect.unwrap(AsyncClient.remove_member) is MemberMethods.remove_member
 
 
 async def test_member_change_without_cluster_raises_unavailable() -> None:

@@ -1,5 +1,7 @@
 """Tests for the client's partition lookup and its validation of group numbers and names."""
 
+import inspect
+
 import pytest
 
 from kvorum import AsyncClient, InvalidRequest, Partition
@@ -57,4 +59,4 @@ async def test_member_name_with_invalid_unicode_is_rejected() -> None:
 
 
 def test_client_inherits_partition_methods() -> None:
-    assert AsyncClient.partition_of is PartitionMethods.partition_of
+    assert inspect.unwrap(AsyncClient.partition_of) is PartitionMethods.partition_of

@@ -43,7 +43,8 @@ def test_error_copy_keeps_type_message_and_attributes(error: KvorumError) -> Non
 
 @pytest.mark.parametrize("kind", list(filter(dataclasses.is_dataclass, PUBLIC)))
 def test_value_copy_is_equal(kind: Any) -> None:
-    value = kind(**{field.name: field.name for field in dataclasses.fields(kind)})
+    fields = {field.name: field.name for field in dataclasses.fields(kind)}
+    value = kvorum.JSON if kind is kvorum.Codec else kind(**fields)
     assert all(other == value for other in copies(value))
 
 

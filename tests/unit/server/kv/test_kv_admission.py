@@ -155,7 +155,7 @@ def test_operations_of_all_nested_txns_are_limited_in_total() -> None:
     admission = Admission(Config())
     assert admission.admit(txn(*siblings)) is None
     assert admission.admit(txn(*siblings, read)).message == (
-        "1025 operations and compares in all nested txns exceed 8 times "
+        "the request is too large: 1025 operations and compares in all nested txns exceed 8 times "
         "transaction_operations_max (1024)"
     )
 
