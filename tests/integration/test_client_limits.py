@@ -117,7 +117,7 @@ async def test_txn_operation_limit_error_suggests_a_transaction(
     kv: AsyncClient,
 ) -> None:
     puts = [Put(f"many/{number}", "1") for number in range(600)]
-    with pytest.raises(LimitExceeded, match=r"max \(128\); kv\.transaction\(\) has a higher"):
+    with pytest.raises(LimitExceeded, match=r"max \(128\); .* use kv\.transaction\(\)"):
         await kv.txn(then=puts)
     async with kv.transaction() as t:
         for put in puts:
