@@ -20,6 +20,11 @@ OF_TEAM = (
     "put a 1",
     "get a",
     "scan",
+    "ls",
+    "du",
+    "history a",
+    "export {directory}/exported.jsonl",
+    "import {directory}/keys.jsonl",
     "cas b --expect-absent --set 1",
     "incr n",
     "txn",
@@ -89,6 +94,8 @@ OF_THIS_MACHINE = {
     *("up", "down", "grow", "completion", "backup inspect", "backup restore"),
     *("cert ca", "cert node", "cert client", "cert show"),
 }
+WITH_OWN_LOGINS = {"mirror"}
+"""Commands that ignore ``--user``. tests/etcd/test_mirror.py tests their permissions."""
 
 
 @pytest.fixture(scope="module")
@@ -108,6 +115,7 @@ class Typed:
     def __init__(
         self, cluster: GuardedCluster, capture: pytest.CaptureFixture[str], directory: Path
     ) -> None:
+        (directory / "keys.jsonl").write_text('{"key": "imported", "value": "1"}\n')
         self._capture = capture
         self._directory = directory
         password = directory / "password"
@@ -138,7 +146,7 @@ def test_every_subcommand_is_covered() -> None:
     lines = (*OF_TEAM, *UNRESTRICTED, REVOKE_LEASE, *(line for _, line in OF_CAPABILITIES))
     paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
-    assert set(paths) - tried == OF_THIS_MACHINE
+    assert set(paths) - tried == OF_THIS_MACHINE | WITH_OWN_LOGINS
 
 
 @pytest.mark.parametrize("line", OF_TEAM)
