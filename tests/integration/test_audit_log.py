@@ -45,19 +45,22 @@ class Audit:
         return self.lines(**fields)[0]
 
 
-def get_page(cluster: GuardedCluster, path: str, user: str) -> tuple[int, str]:
+def get_page(
+    cluster: GuardedCluster, path: str, user: str, method: str = "GET", *more_headers: str
+) -> tuple[int, str]:
     """Request a page as `user`; return the status and the address that the request came from."""
     address = cluster.nodes[0].address
     host, port = address.rsplit(":", 1)
     credentials = b64encode(f"{user}:{PASSWORD}".encode()).decode()
     headers = f"Host: {address}\r\nAuthorization: Basic {credentials}\r\nConnection: close"
+    headers = "\r\n".join((headers, *more_headers))
     with (
         socket.create_connection((host, int(port))) as plain,
         cluster.tls.client().wrap_socket(plain, server_hostname=host) as secure,
         secure.makefile("rb") as response,
     ):
         own = "{}:{}".format(*secure.getsockname())
-        secure.sendall(f"GET {path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        secure.sendall(f"{method} {path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
         return int(response.read().split()[1]), own
 
 
@@ -136,6 +139,26 @@ async def test_dashboard_rejections_have_the_address_of_the_browser(tmp_path: Pa
         assert status == 403
         assert (await audit.line(user="team", outcome="refused"))["address"] == own
         assert not audit.lines(user="status", outcome="refused"), "a refresh is not rejected"
+
+
+async def test_rest_writes_and_rejections_have_the_user_and_address(tmp_path: Path) -> None:
+    audit = Audit(tmp_path)
+    async with guarded_cluster(tmp_path, 1, options=audit.options) as cluster:
+        for method, path, headers, expected, act, about in (
+            ("PUT", "/v1/kv/team/a", (), 204, "put", {"key": "team/a"}),
+            ("PUT", "/v1/kv/team/a", ("If-Match: *",), 204, "txn", {"keys": ["team/a"]}),
+            ("DELETE", "/v1/kv/team/a", (), 204, "delete", {"key": "team/a"}),
+            ("PUT", "/v1/kv/ready", (), 403, "put", {"key": "ready"}),
+            ("GET", "/v1/kv/ready", (), 403, "get", {"key": "ready"}),
+            ("GET", "/v1/kv?prefix=ready", (), 403, "range", {"key": "ready"}),
+            ("GET", "/v1/watch?key=ready", (), 403, "range", {"key": "ready"}),
+        ):
+            status, own = await asyncio.to_thread(get_page, cluster, path, "team", method, *headers)
+            assert status == expected
+            await audit.line(act="login", user="team", address=own)
+            line = await audit.line(act=act, user="team", address=own)
+            assert line["outcome"] == ("done" if status == 204 else "refused")
+            assert about.items() <= line["about"].items()
 
 
 async def test_connection_without_a_certificate_or_tls_leaves_a_line(tmp_path: Path) -> None:

@@ -252,6 +252,14 @@ def test_rest_write_requires_permission_and_ignores_the_cookie(
     assert rest_status(guarded, method, target, Authorization=basic("team")) == 204
 
 
+@pytest.mark.parametrize("target", ["/v1/kv/ready", "/api/keys"])
+def test_authorization_scheme_is_case_insensitive(
+    target: str, guarded: GuardedCluster, tokens: dict[str, str]
+) -> None:
+    for credentials in (f"bearer {tokens['root']}", basic("root").replace("Basic", "BASIC")):
+        assert rest_status(guarded, "GET", target, Authorization=credentials) == 200
+
+
 async def test_rest_watch_ends_when_its_user_is_removed(guarded: GuardedCluster) -> None:
     async with guarded.client() as kv:
         await kv.add_user("watcher", password=PASSWORD, roles=["team"])

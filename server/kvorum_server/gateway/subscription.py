@@ -383,8 +383,11 @@ class Subscription:
         pause delivery and return False.
         """
         if position.to_skip:
-            events = batch.events[position.to_skip :]
-            position.to_skip -= len(batch.events) - len(events)
+            # A client's event ID may count too many events, so later revisions are never skipped.
+            repeated = batch.events[: position.to_skip]
+            count = sum(event.item.mod_revision <= position.revision for event in repeated)
+            events = batch.events[count:]
+            position.to_skip = 0 if events else position.to_skip - count
             if not events:
                 return True
             batch = self._encoder.batch_of(events)

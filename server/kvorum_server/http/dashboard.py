@@ -17,6 +17,7 @@ from kvorum import (
     AsyncClient,
     Compacted,
     Conflict,
+    FutureRevision,
     InvalidRequest,
     KvorumError,
     LimitExceeded,
@@ -119,7 +120,8 @@ class Dashboard:
         try:
             given = await request.json()
             name, password = str(given["user"]), str(given["password"])
-        except (ValueError, KeyError, TypeError, RecursionError):
+            (name + password).encode()  # JSON allows lone surrogates, which are not valid text
+        except (ValueError, LookupError, TypeError, RecursionError):
             raise_http_error(400, "a login request must have a user and a password")
         caller = caller_of(request)
         try:
@@ -155,7 +157,7 @@ class Dashboard:
             try:
                 async with client_for(caller_of(request)) as client:
                     body = await handler(request, client)
-            except (InvalidRequest, LimitExceeded, Compacted) as error:
+            except (InvalidRequest, LimitExceeded, Compacted, FutureRevision) as error:
                 raise_http_error(400, str(error))
             except Unauthenticated as error:
                 raise_http_error(401, str(error))

@@ -25,7 +25,7 @@ def caller_of(request: web.Request) -> RemoteCaller:
         known: RemoteCaller = request[CALLER]
         return known
     scheme, _, token = request.headers.get("Authorization", "").partition(" ")
-    token = token if scheme == "Bearer" else request.cookies.get(TOKEN_COOKIE, "")
+    token = token if scheme.lower() == "bearer" else request.cookies.get(TOKEN_COOKIE, "")
     connection = connection_of(request)
     return RemoteCaller(request.remote or "") if connection is None else connection.calls(token)
 
@@ -33,7 +33,7 @@ def caller_of(request: web.Request) -> RemoteCaller:
 def password_in(request: web.Request) -> tuple[str, str] | None:
     """Return the user and password from Basic authentication, as used by Prometheus, or None."""
     scheme, _, encoded = request.headers.get("Authorization", "").partition(" ")
-    if scheme != "Basic":
+    if scheme.lower() != "basic":
         return None
     try:
         name, _, password = b64decode(encoded, validate=True).decode().partition(":")

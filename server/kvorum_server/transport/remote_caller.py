@@ -47,4 +47,4 @@ def token_in(credentials: str) -> str:
     ('abc', 'abc', '')
     """
     scheme, _, token = credentials.rpartition(" ")
-    return token if scheme in ("", "Bearer") else ""
+    return token if scheme.lower() in ("", "bearer") else ""

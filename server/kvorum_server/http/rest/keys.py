@@ -34,6 +34,13 @@ async def put_key(call: RestCall) -> web.StreamResponse:
     ttl = call.parameters.seconds("ttl")
     if "Content-Range" in call.request.headers:
         raise InvalidRequest("Content-Range is not supported; send the whole value")
+    # aiohttp decompresses a truncated gzip body without an error, so a part would be stored.
+    for encoding in call.request.headers.getall("Content-Encoding", ()):
+        if encoding.lower() != "identity":
+            raise InvalidRequest(
+                f"Content-Encoding {encoding[:40]!r} is not supported; remove the header and send "
+                "exactly the bytes to store"
+            )
     value = await call.exchange.read_value(call.requester.limits.value_bytes_max)
     with _in_flight(call, len(key) + len(value)):
         if preconditions:

@@ -64,6 +64,17 @@ async def test_write_requires_same_origin_and_current_revision(tmp_path: Path) -
         assert [one["bytes"] for one in history["events"]] == [1000, 3]
 
 
+async def test_invalid_login_and_future_revision_have_status_400(tmp_path: Path) -> None:
+    async with (
+        local_node(tmp_path) as node,
+        aiohttp.ClientSession(f"http://{node.config.listen}") as http,
+    ):
+        assert (await http.get(f"{KEY}&revision=99")).status == 400
+        for body, charset in (('{"user": "a", "password": "\\ud800"}', "utf-8"), ("{}", "unknown")):
+            headers = {"Content-Type": f"application/json; charset={charset}"}
+            assert (await http.post("/login", data=body, headers=headers)).status == 400
+
+
 async def test_leases_are_listed_in_pages(tmp_path: Path) -> None:
     async with (
         local_node(tmp_path) as node,

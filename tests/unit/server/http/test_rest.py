@@ -244,9 +244,11 @@ async def test_value_size_and_transfer_time_are_limited(rest, monkeypatch):
     value = b"\xff" * rest.node.config.value_bytes_max
     assert (await rest("PUT", "/v1/kv/k", value))[0] == 204
     assert (await rest("PUT", "/v1/kv/k", value + b"1"))[0] == 413
-    assert (await rest("PUT", "/v1/kv/k", gzip.compress(value * 2), Content_Encoding="gzip"))[
-        0
-    ] == 413
+
+    async def chunked():
+        yield value * 2
+
+    assert (await rest("PUT", "/v1/kv/k", chunked()))[0] == 413
     assert (await rest("GET", "/v1/kv/k"))[1] == value
 
     async def stalled():
@@ -257,6 +259,15 @@ async def test_value_size_and_transfer_time_are_limited(rest, monkeypatch):
     assert (await rest("PUT", "/v1/kv/k", stalled()))[0] == 408
     assert (await rest.kv.get("k")).value == value
     assert (rest.calls.running, rest.calls.buffers.budget.used_bytes) == (0, 0)
+
+
+async def test_compressed_body_is_rejected_so_that_no_truncated_value_is_stored(rest):
+    assert (await rest("PUT", "/v1/kv/k", b"old", Content_Encoding="identity"))[0] == 204
+    whole = gzip.compress(bytes(range(256)))
+    for body in (whole[:150], whole, gzip.compress(b"1" * 2 * rest.node.config.value_bytes_max)):
+        status, error, _ = await rest("PUT", "/v1/kv/k", body, Content_Encoding="gzip")
+        assert (status, b"Content-Encoding 'gzip'" in error) == (400, True)
+    assert (await rest.kv.get("k")).value == b"old"
 
 
 def test_only_an_unknown_outcome_has_status_504():
@@ -319,6 +330,14 @@ async def test_watch_resumes_exactly_after_every_event_in_several_partitions(tmp
             )
             assert events.parse_event_id(found[-1][2]).keys() == events.parse_event_id(start).keys()
         stream.close()
+
+
+async def test_event_id_of_another_watch_skips_no_later_change(rest):
+    revision = (await rest.kv.put("other", "1")).revision
+    await rest.kv.put("k", "1")
+    await rest.kv.put("k", "2")
+    async with await rest.watch("key=k", f"1:{revision}:1") as stream:
+        assert (await changes(stream, 1))[0][1]["value"] == "1"
 
 
 async def test_compacted_watch_fails_with_status_410(rest):
