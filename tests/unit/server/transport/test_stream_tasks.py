@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvorum_proto.wire import grpc_stream
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.frame_stream import QueuedStream
 from kvorum_server.transport.node_tls import DIALS
@@ -24,8 +25,13 @@ class OneFramePerItem(QueuedStream[bytes]):
 
 
 @pytest.mark.parametrize("dial", DIALS.values(), ids=DIALS)
-async def test_single_frames_stay_queued_while_the_client_does_not_read(dial: Callable) -> None:
+async def test_single_frames_stay_queued_while_the_client_does_not_read(
+    dial: Callable, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Only queued items count against a client's limits, so the transport must not absorb them."""
+    # grpcio would otherwise enlarge its window, and buffer frames, depending on the timing.
+    options = (*grpc_stream.OPTIONS, ("grpc.http2.bdp_probe", 0))
+    monkeypatch.setattr(grpc_stream, "OPTIONS", options)
     stream, has_started = OneFramePerItem(), asyncio.Event()
 
     async def serve(context: ServicerContext) -> None:
