@@ -443,7 +443,7 @@ class HeartbeatResponse:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """Tells a follower the leader's commit index when there are no log entries to send with it. It
+    """Sends a follower the leader's commit index when there are no log entries to send with it. It
     has no response.
     """
 

@@ -208,7 +208,7 @@ def test_access_table_row_admits_exactly_the_documented_users(
     implied = ("members", "backup") if takes == "status" else ()
     for user in ("nothing", "team", *CAPABILITIES):
         code, output = typed(user, line)
-        if takes in ("any user", "nobody in particular", user) or user in implied:
+        if takes in ("any user", "no login", user) or user in implied:
             assert code == 0, (user, output)
         else:
             assert (code, "none of your roles" in output) == (Exit.REFUSED, True), (user, output)

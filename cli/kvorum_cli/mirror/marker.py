@@ -4,7 +4,7 @@ Each partition of the destination has one marker. Every write of the mirror is a
 the marker's value and replaces it. This has three effects:
 
 - A write that is delayed or retried cannot be applied after a later one.
-- When a second mirror replaces the marker, the first one cannot write any more.
+- When a second mirror replaces the marker, the writes of the first one fail.
 - A revision that did not change the marker was written by another client.
 
 The mirror finds such revisions with a watch, which lags behind its writes. A marker therefore also

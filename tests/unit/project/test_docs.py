@@ -80,7 +80,7 @@ def test_permission_table_matches_code() -> None:
     section = read("docs/operate/security.md").partition("### Required permissions")[2]
     words = {
         "any user": None,
-        "nobody in particular": NoLogin.PUBLIC,
+        "no login": NoLogin.PUBLIC,
         "the certificate of a node": NoLogin.NODE_CERTIFICATE,
     }
     documented: dict[str, object] = {}
