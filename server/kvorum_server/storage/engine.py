@@ -28,6 +28,17 @@ class EngineStats:
     pressure: float
 
 
+@dataclass(frozen=True, slots=True)
+class DataSize:
+    """The amount of data in a storage engine, for the storage quota.
+
+    ``file_bytes`` omits obsolete files that a reader, such as a backup, still holds open.
+    """
+
+    file_bytes: int
+    unflushed_bytes: int
+
+
 class EngineSnapshot(Protocol):
     """A read-only, point-in-time view of a storage engine's key-value pairs.
 
@@ -94,6 +105,10 @@ class Engine(Protocol):
         """Return the storage engine's disk use, memory use and backlog of flushes and compactions.
         This is cheap enough to call on every timer tick.
         """
+        ...
+
+    def data_size(self) -> DataSize:
+        """Return the size of the current files, and of the rows that await a flush."""
         ...
 
     def usable_bytes(self, free_bytes: int) -> int:

@@ -8,7 +8,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator, Mapping
 from weakref import WeakSet
 
-from kvorum_server.storage.engine import SPACE_BYTES, EngineStats, space_prefix
+from kvorum_server.storage.engine import SPACE_BYTES, DataSize, EngineStats, space_prefix
 
 
 class MemorySnapshot:
@@ -121,6 +121,10 @@ class MemoryEngine:
         keys and values. Disk use and the compaction backlog are always zero.
         """
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
+
+    def data_size(self) -> DataSize:
+        """Return the size of all keys and values as ``file_bytes``, so that a quota limits it."""
+        return DataSize(self._bytes, 0)
 
     def usable_bytes(self, free_bytes: int) -> int:
         """Return all of `free_bytes`, because this engine needs no space for compaction."""

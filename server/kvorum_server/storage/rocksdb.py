@@ -12,7 +12,7 @@ import os
 import re
 import shutil
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from weakref import WeakSet
 
@@ -38,7 +38,13 @@ from kvorum_server.storage.cursor import (
     walk_shared,
 )
 from kvorum_server.storage.disk_space import TableFile, largest_compaction
-from kvorum_server.storage.engine import RESERVED_SPACE, SPACE_BYTES, EngineStats, space_prefix
+from kvorum_server.storage.engine import (
+    RESERVED_SPACE,
+    SPACE_BYTES,
+    DataSize,
+    EngineStats,
+    space_prefix,
+)
 from kvorum_server.storage.errors import (
     DirectoryInUse,
     DirectoryUnusable,
@@ -49,6 +55,7 @@ from kvorum_server.storage.errors import (
 )
 from kvorum_server.storage.filedisk import make_durably
 from kvorum_server.storage.gaps import Gaps
+from kvorum_server.storage.manual_compaction import ManualCompaction
 
 FORMAT = 1
 """The format of the rows and files. A program rejects a higher format than its own."""
@@ -66,6 +73,9 @@ LEVEL_0_FILES_MAX = 36
 
 NO_SPACE = os.strerror(errno.ENOSPC)
 """The operating system's message, which RocksDB includes when the disk is full."""
+
+SHUTTING_DOWN = "Shutdown in progress"
+"""RocksDB's error for a flush after its background work has been cancelled."""
 
 IN_USE = re.compile(rf"lock hold by current process|lock file: /LOCK: {os.strerror(errno.EAGAIN)}")
 """Matches RocksDB's error when the directory is already open in this or another process."""
@@ -87,9 +97,9 @@ class RocksEngine:
     """The storage engine that keeps key-value pairs on disk in RocksDB. The constructor opens or
     creates the database directory. If `read_only` is true, the directory is not modified.
 
-    All calls of the binding (rocksdict 0.3.29) except ``flush`` and ``close`` hold the GIL. RocksDB
-    handles a backlog by stalling writes, which would block the event loop. Its stall triggers are
-    therefore disabled, and :meth:`stats` reports the backlog as ``pressure``.
+    All calls of the binding (rocksdict 0.3.29) except ``flush``, ``compact_range`` and ``close``
+    hold the GIL. RocksDB handles a backlog by stalling writes, which would block the event loop.
+    Its stall triggers are therefore disabled, and the backlog is reported as ``pressure``.
 
     Iterators keep a database open after ``close``. Each is therefore owned by a cursor that the
     engine can release, even while a caller holds the scan or snapshot.
@@ -114,6 +124,7 @@ class RocksEngine:
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
         self._flushing = threading.Lock()
+        self._manual_compaction = ManualCompaction(self._database, self._set_options)
         self._gaps = Gaps()
         self._writes = 0
         self._closed = False
@@ -176,6 +187,15 @@ class RocksEngine:
             except Exception as error:
                 raise _failure("flush", self._directory, error) from error
 
+    def compact(self, free_bytes: Callable[[], int]) -> bool:
+        """Rewrite the database files without the deleted rows. This can take minutes, so call it
+        in its own thread; reads and writes may continue meanwhile.
+
+        `free_bytes` returns the free disk space. Return False if the compaction stopped early,
+        because that space is too small or the engine was closed.
+        """
+        return self._manual_compaction.run(lambda: free_bytes() - self._compaction_bytes())
+
     def drop(self, space: int) -> None:
         """Delete all stored data of one replica, using one RocksDB range tombstone. The argument
         `space` is the number of that replica's key prefix.
@@ -215,7 +235,8 @@ class RocksEngine:
         if self._is_out_of_space:
             level_0 = 0  # compaction is waiting for space; do not block writes that free some
         return EngineStats(
-            disk_bytes=number("rocksdb.total-sst-files-size") or 0,
+            disk_bytes=(number("rocksdb.total-sst-files-size") or 0)
+            + (number("rocksdb.total-blob-file-size") or 0),
             memory_bytes=(number("rocksdb.size-all-mem-tables") or 0)
             + (number("rocksdb.block-cache-usage") or 0)
             + (number("rocksdb.estimate-table-readers-mem") or 0),
@@ -223,6 +244,12 @@ class RocksEngine:
                 1.0, max(immutable / IMMUTABLE_MEMTABLES_MAX, level_0 / LEVEL_0_FILES_MAX)
             ),
         )
+
+    def data_size(self) -> DataSize:
+        """Return the size of the current database files, and of the rows that await a flush."""
+        number = self._database.property_int_value
+        tables, blobs = number("rocksdb.live-sst-files-size"), number("rocksdb.live-blob-file-size")
+        return DataSize((tables or 0) + (blobs or 0), self._memory_bytes())
 
     def usable_bytes(self, free_bytes: int) -> int:
         """Return how many of `free_bytes` new rows may use, after reserving compaction space.
@@ -233,7 +260,7 @@ class RocksEngine:
         run only while the largest possible one fits; otherwise memtables grow instead of being
         flushed. Near the reserve, compactions run eagerly, so that deletions free space promptly.
         """
-        left = free_bytes
+        left = free_bytes - self._manual_compaction.reserved_bytes
         if free_bytes < PLENTY_BYTES:
             left -= max(0, self._compaction_bytes() - self._output_bytes())
         is_out_of_space = left <= 0
@@ -246,12 +273,15 @@ class RocksEngine:
                 "level0_file_num_compaction_trigger": "1" if is_low_on_space else "4",
                 "disable_auto_compactions": "true" if is_out_of_space else "false",
             }
-            try:
-                self._database.set_options(changes)
-            except Exception as error:  # on a full disk, only saving the options file fails
-                if NO_SPACE not in str(error):
-                    raise _failure("change", self._directory, error) from error
+            self._set_options(changes)
         return max(0, left)
+
+    def _set_options(self, changes: Mapping[str, str]) -> None:
+        try:
+            self._database.set_options(dict(changes))
+        except Exception as error:  # on a full disk, only saving the options file fails
+            if NO_SPACE not in str(error):
+                raise _failure("change", self._directory, error) from error
 
     def can_flush(self, free_bytes: int) -> bool:
         """Return whether the rows in RocksDB's memtables fit in `free_bytes` of disk space."""
@@ -287,10 +317,13 @@ class RocksEngine:
         for cursor in list(self._cursors):
             cursor.release()
         with self._flushing:
+            was_compacting = self._manual_compaction.cancel()
             try:
                 self._database.close()
             except Exception as error:
-                raise _failure("close", self._directory, error) from error
+                # Cancelling has already flushed, and RocksDB rejects the binding's second flush.
+                if not (was_compacting and SHUTTING_DOWN in str(error)):
+                    raise _failure("close", self._directory, error) from error
 
     def _check_format(self, read_only: bool) -> None:
         """Check the storage format version that is recorded in the database. Raise NewerFormat if

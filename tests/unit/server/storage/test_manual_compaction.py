@@ -1,0 +1,102 @@
+"""The manual compaction of the RocksDB engine: returned space, free space and cancellation."""
+
+import random
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum_server.config import KIB, MIB, Config
+from kvorum_server.storage import manual_compaction
+from kvorum_server.storage.engine import space_prefix
+from kvorum_server.storage.rocksdb import PLENTY_BYTES, RocksEngine
+
+VALUE = random.Random(1).randbytes(8 * KIB)
+KEYS = [space_prefix(1) + number.to_bytes(4, "big") for number in range(256)]
+KEPT = dict.fromkeys(KEYS[:128], VALUE)
+KEPT_BYTES = len(KEPT) * len(VALUE)
+
+
+@pytest.fixture(params=["tables", "blobs"])
+def engine(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RocksEngine]:
+    """An engine with eight files that each cover all keys, and in which half the rows are dead."""
+    engine = RocksEngine(tmp_path, Config())
+    engine._set_options(
+        {
+            "disable_auto_compactions": "true",
+            "compression": "kNoCompression",
+            "target_file_size_base": str(128 * KIB),
+            "enable_blob_files": str(request.param == "blobs").lower(),
+            "enable_blob_garbage_collection": "true",
+            "min_blob_size": str(KIB),
+        }
+    )
+    for first in range(8):
+        engine.write(dict.fromkeys(KEYS[first::8], VALUE))
+        engine.flush()
+    engine.write(dict.fromkeys(KEYS[128:]))
+    engine.flush()
+    yield engine
+    engine.close()
+
+
+def rows_of(engine: RocksEngine) -> dict[bytes, bytes]:
+    return dict(engine.scan(space_prefix(1), space_prefix(2)))
+
+
+def test_compaction_returns_the_space_of_deleted_rows(engine: RocksEngine) -> None:
+    assert engine.stats().disk_bytes == engine.data_size().file_bytes > 2 * KEPT_BYTES
+    assert engine.compact(lambda: PLENTY_BYTES)
+    assert KEPT_BYTES < engine.data_size().file_bytes < 1.1 * KEPT_BYTES
+    assert rows_of(engine) == KEPT
+    assert engine.usable_bytes(PLENTY_BYTES) == PLENTY_BYTES, "no space stays reserved"
+
+
+def test_compaction_with_little_free_space_takes_small_steps(engine: RocksEngine) -> None:
+    reserved = []
+
+    def free_bytes() -> int:
+        reserved.append(engine._manual_compaction.reserved_bytes)
+        return engine._compaction_bytes() + MIB
+
+    assert engine.compact(free_bytes)
+    assert 0 < max(reserved) <= MIB // 2
+    assert engine.data_size().file_bytes < 1.1 * KEPT_BYTES
+    assert rows_of(engine) == KEPT
+
+
+def test_compaction_without_free_space_writes_nothing(engine: RocksEngine) -> None:
+    before = engine._database.live_files()
+    assert not engine.compact(lambda: KIB)
+    assert engine._database.live_files() == before
+
+
+def test_files_held_by_a_reader_do_not_count_as_data(engine: RocksEngine) -> None:
+    reader = engine.scan(space_prefix(1), space_prefix(2))
+    assert engine.compact(lambda: PLENTY_BYTES)
+    assert engine.stats().disk_bytes > 2 * KEPT_BYTES > engine.data_size().file_bytes
+    assert dict(reader) == KEPT
+
+
+def test_close_cancels_compaction_and_keeps_rows(engine: RocksEngine, tmp_path: Path) -> None:
+    compaction: manual_compaction.ManualCompaction = engine._manual_compaction
+    started, results = threading.Event(), []
+
+    def free_bytes() -> int:
+        started.set()
+        while not compaction._is_cancelled:
+            threading.Event().wait(0.001)
+        return PLENTY_BYTES
+
+    thread = threading.Thread(target=lambda: results.append(engine.compact(free_bytes)))
+    thread.start()
+    started.wait()
+    engine.write({KEYS[-1]: b"unflushed"})
+    engine.close()
+    thread.join()
+    assert results == [False]
+    assert not engine.compact(lambda: PLENTY_BYTES)
+    reopened = RocksEngine(tmp_path, Config())
+    assert rows_of(reopened) == {**KEPT, KEYS[-1]: b"unflushed"}
+    reopened.close()
