@@ -213,7 +213,11 @@ class Config:
     range_keys_max: int = _option(1000, "Maximum keys that one delete-range command may delete.", 1)
     scan_page_keys_max: int = _option(1000, "Maximum items in one page of a scan.", 1)
     scan_page_bytes_max: int = _option(1 * MIB, "Maximum size of one page of a scan.", 1)
-    scan_slice_rows: int = _option(4096, "Maximum rows that a scan or count reads in one turn.", 1)
+    scan_slice_rows: int = _option(
+        4096,
+        "Maximum rows that a scan or count reads at a time; a KiB counts as one more row.",
+        1,
+    )
     entry_commands_max: int = _option(1024, "Maximum commands in one log entry (at most 1024).", 1)
     entry_bytes_max: int = _option(
         1 * MIB, "Maximum size of a log entry; a larger command gets its own entry.", 1

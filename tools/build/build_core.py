@@ -37,7 +37,7 @@ MODULES = (
     *("consensus/progress", "consensus/quorum", "consensus/reads"),
     *("kv/admission", "kv/cache", "kv/changes", "kv/compaction", "kv/decisions", "kv/history"),
     *("kv/intents", "kv/lease", "kv/locks", "kv/machine", "kv/mvcc", "kv/operations"),
-    *("kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
+    *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
     *("kv/owners", "kv/transaction", "kv/txn"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/wal"),

@@ -9,7 +9,6 @@ because etcd's clients may watch from the compacted revision, but not the versio
 from collections import deque
 
 from kvorum_server.config import Config
-from kvorum_server.kv.history import RowSource
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -21,6 +20,7 @@ from kvorum_server.kv.rows import (
     is_tombstone,
     mod_revision,
 )
+from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     CLEARED,

@@ -11,6 +11,13 @@ from dataclasses import dataclass
 
 from kvorum_proto.backup_pb2 import BackupGroup
 from kvorum_proto.wire.backup_file import BackupItem, BackupLease, encode_item, encode_lease
+from kvorum_server.kv.large_values import (
+    LARGE_VALUES_LEVEL,
+    LARGE_VERSION_BYTES,
+    SUMMARY_BYTES,
+    large_key,
+    scan_current,
+)
 from kvorum_server.kv.mvcc import FIRST_REVISION
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
 from kvorum_server.storage.engine import EngineSnapshot
@@ -71,8 +78,8 @@ class GroupView:
         """Yield the leases in this snapshot in id order, encoded for a backup. Call this before
         :meth:`close`.
         """
-        for rest, row in self._rows(Table.LEASE):
-            (lease,) = LEASE_ID.unpack(rest)
+        for row_key, row in self._snapshot.scan(*self._bounds(Table.LEASE)):
+            (lease,) = LEASE_ID.unpack_from(row_key, PREFIX_BYTES)
             ttl_ms, _, is_ending, is_private = LEASE_ROW.unpack_from(row)
             owner = owner_in(row, LEASE_ROW.size) if with_owners else None
             yield encode_lease(lease, ttl_ms, is_ending, is_private, owner)
@@ -81,14 +88,15 @@ class GroupView:
         """Yield the key-value items in this snapshot in key order, encoded for a backup. Call this
         before :meth:`close`.
         """
-        for escaped, row in self._rows(Table.CURRENT):
+        start, end = self._bounds(Table.CURRENT)
+        rows = scan_current(self._snapshot, self._space, start, end, reverse=False, values=True)
+        for row_key, row in rows:
             create_revision, mod_revision, version, lease, _, _ = VERSION.unpack_from(row)
-            key, value = unescape(escaped), row[VERSION.size :]
+            key, value = unescape(row_key[PREFIX_BYTES:]), row[VERSION.size :]
             yield encode_item(key, value, create_revision, mod_revision, version, lease)
 
-    def _rows(self, table: Table) -> Iterator[tuple[bytes, bytes]]:
-        start, end = table_prefix(self._space, table), table_end(self._space, table)
-        return ((key[PREFIX_BYTES:], row) for key, row in self._snapshot.scan(start, end))
+    def _bounds(self, table: Table) -> tuple[bytes, bytes]:
+        return table_prefix(self._space, table), table_end(self._space, table)
 
     def close(self) -> None:
         """Release the engine snapshot. Idempotent."""
@@ -172,8 +180,11 @@ def restored_leases(
     return rows
 
 
-def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes | None]:
+def restored_items(
+    space: int, items: Iterable[BackupItem], level: int
+) -> dict[bytes, bytes | None]:
     """Return the storage rows for the keys in a backup and for their attachments to leases.
+    `level` is the feature level of the restored cluster.
 
     The rows refer to no events, because events below the compacted revision are never read.
     """
@@ -182,7 +193,11 @@ def restored_items(space: int, items: Iterable[BackupItem]) -> dict[bytes, bytes
     for key, value, create_revision, mod_revision, version, lease in items:
         escaped = escape(key)
         head = VERSION.pack(create_revision, mod_revision, version, lease, 0, 0)
-        rows[prefix + escaped] = head + value
+        row = head + value
+        if len(row) >= LARGE_VERSION_BYTES and level >= LARGE_VALUES_LEVEL:
+            rows[large_key(space, prefix + escaped)] = row
+            row = head[:SUMMARY_BYTES]
+        rows[prefix + escaped] = row
         if lease:
             rows[lease_prefix + LEASE_ID.pack(lease) + escaped] = b""
     return rows

@@ -8,9 +8,9 @@ For this reason, a txn can read only single keys at a past revision.
 
 from collections.abc import Callable, Iterator
 from itertools import repeat
-from typing import Protocol
 
 from kvorum_proto.command_pb2 import Range
+from kvorum_server.kv.large_values import read_current, scan_current
 from kvorum_server.kv.rows import (
     EVENT,
     EVENT_KEY,
@@ -19,6 +19,7 @@ from kvorum_server.kv.rows import (
     HistoryKind,
     mod_revision,
 )
+from kvorum_server.storage.engine import ROW_BYTES, RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
     DamagedRows,
@@ -39,22 +40,6 @@ WALKED_MAX = 16
 
 AFTER_REVISIONS = b"\xff"
 """A key suffix that sorts after every encoded revision."""
-
-
-class RowSource(Protocol):
-    """A readable source of stored key-value pairs (rows): the storage engine, a snapshot of it, or
-    the write buffer on top of it (``Overlay``).
-    """
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value of a row, or None if it does not exist."""
-        ...
-
-    def scan(
-        self, start: bytes, end: bytes, *, reverse: bool = False
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the rows in [start, end), in ascending or reverse key order."""
-        ...
 
 
 Pending = Callable[[int, bytes, int], bytes]
@@ -83,7 +68,7 @@ class History:
         entry being applied, which are not yet stored as rows.
         """
         escaped = escape(key)
-        current = view.get(self._current_prefix + escaped)
+        current = read_current(view, self.space, self._current_prefix + escaped)
         if current is not None and mod_revision(current) <= revision:
             return current
         newest = self._newest(view, escaped, revision)
@@ -100,15 +85,17 @@ class History:
         query, past versions are not resolved and are empty.
         """
         revision, reverse = query.revision, query.reverse
-        currents = self._scan(view, Table.CURRENT, query)
-        pasts = self._scan(view, Table.HISTORY, query)
+        currents = current_rows(view, self.space, query)
+        pasts = self._pasts(view, query)
         current = next(currents, None)
         past = next(pasts, None)
         while current is not None or past is not None:
             if past is None and current is not None:
                 # No history remains in the range, which is common. This skips the merge.
-                is_visible = mod_revision(current[1]) <= revision
-                yield (current[0][PREFIX_BYTES:], current[1]) if is_visible else None
+                if mod_revision(current[1]) <= revision:
+                    yield current[0][PREFIX_BYTES:], current[1]
+                else:
+                    yield from _skipped(current[1])
                 current = next(currents, None)
                 continue
             keys = []
@@ -121,21 +108,23 @@ class History:
             if current is not None and current[0][PREFIX_BYTES:] == escaped:
                 if mod_revision(current[1]) <= revision:
                     found = current[1]
+                else:
+                    yield from repeat(None, len(current[1]) // ROW_BYTES)
                 current = next(currents, None)
             newest, walked = None, 0
             while past is not None and past[0][PREFIX_BYTES : -REVISION.size] == escaped:
                 if walked == WALKED_MAX:
                     if found is None and (newest is None or not reverse):
                         newest = self._newest(view, escaped, revision)
-                    pasts = self._scan(view, Table.HISTORY, query, beyond=escaped)
+                    pasts = self._pasts(view, query, beyond=escaped)
                     past = next(pasts, None)
                     break
                 (past_revision,) = REVISION.unpack_from(past[0], len(past[0]) - REVISION.size)
                 if past_revision <= revision and (newest is None or not reverse):
                     newest = past
+                yield from _skipped(past[1])
                 past = next(pasts, None)
                 walked += 1
-                yield None
             if found is None and newest is not None and newest[1][0] != HistoryKind.TOMBSTONE:
                 if query.count_only:
                     found = b""
@@ -153,13 +142,13 @@ class History:
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)
 
-    def _scan(
-        self, view: RowSource, table: Table, query: Range, *, beyond: bytes | None = None
+    def _pasts(
+        self, view: RowSource, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the storage rows of `table` in the key range of `query`. If `beyond` is
-        given, continue after that key, in the query's direction.
+        """Iterate over the stored past versions of the keys in the range of `query`. If the key
+        `beyond` is given, continue after that key, in the query's direction.
         """
-        start, end = table_range(self.space, table, query.key, query.range_end)
+        start, end = table_range(self.space, Table.HISTORY, query.key, query.range_end)
         if beyond is not None and query.reverse:
             end = self._history_prefix + beyond
         elif beyond is not None:
@@ -221,3 +210,19 @@ class History:
                 ),
             )
         return version
+
+
+def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over (storage key, newest version) for the keys in the range of `query`. Large values
+    are read only if the query returns values.
+    """
+    start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
+    values = not (query.count_only or query.keys_only)
+    return scan_current(view, space, start, end, reverse=query.reverse, values=values)
+
+
+def _skipped(row: bytes) -> Iterator[None]:
+    """Yield None once for a row that a scan has read but does not return, and once more for each
+    KiB of that row. The scan counts these items to decide when to pause.
+    """
+    return repeat(None, 1 + len(row) // ROW_BYTES)

@@ -40,7 +40,7 @@ class Intents:
         for scan in part.scans:
             locks.check_read_range(scan.key, scan.range_end)
             count = 0
-            for _, version in versions.scan(scan.key, scan.range_end):
+            for _, version in versions.scan(scan.key, scan.range_end, values=False):
                 if budget.keys_left == 0:
                     raise Rejection(
                         ErrorCode.RANGE_TOO_LARGE,
@@ -76,7 +76,8 @@ class Intents:
         keys += [write.increment.key for write in part.writes if write.HasField("increment")]
         versions = [version for version in map(self._versions.get, keys) if version is not None]
         for scan in part.scans:
-            versions += [version for _, version in self._versions.scan(scan.key, scan.range_end)]
+            rows = self._versions.scan(scan.key, scan.range_end, values=False)
+            versions += [version for _, version in rows]
         for version in versions:
             lease = self._leases.find(lease_of(version))
             if lease is not None and lease.is_ending:

@@ -261,7 +261,7 @@ class KvMachine:
         sessions.begin_entry(entry.index, entry.stamp)
         self._request_ids.begin_entry(entry.stamp)
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
-        versions.begin_entry(entry.stamp)
+        versions.begin_entry(entry.stamp, entry.level)
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
         is_signed = entry.level >= USERS_LEVEL
         if self._transactions.queue:

@@ -10,6 +10,14 @@ from collections.abc import Iterator
 
 from kvorum_proto.command_pb2 import Item
 from kvorum_server.kv.cache import RowCache
+from kvorum_server.kv.large_values import (
+    LARGE_VALUES_LEVEL,
+    LARGE_VERSION_BYTES,
+    SUMMARY_BYTES,
+    large_key,
+    read_current,
+    scan_current,
+)
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.rows import (
     CHUNK_BYTES,
@@ -19,6 +27,7 @@ from kvorum_server.kv.rows import (
     INLINE,
     POINTER,
     REVISION,
+    SUMMARY,
     TOMBSTONE,
     VERSION,
     HistoryKind,
@@ -54,7 +63,7 @@ class Versions:
     >>> overlay = Overlay(MemoryEngine())
     >>> leases = LeaseTable(1, overlay, Config())
     >>> versions = Versions(1, overlay, leases, revision=1, compacted_revision=0)
-    >>> versions.begin_entry(stamp=1000)
+    >>> versions.begin_entry(stamp=1000, level=5)
     >>> versions.put(b"greeting", b"hello"); versions.commit()
     2
     >>> versions.delete(b"missing"); versions.commit()
@@ -70,6 +79,7 @@ class Versions:
         "_event_prefix",
         "_history_prefix",
         "_leases",
+        "_level",
         "_mark",
         "_offset",
         "_overlay",
@@ -104,6 +114,7 @@ class Versions:
         self._history_prefix = table_prefix(space, Table.HISTORY)
         self._event_prefix = table_prefix(space, Table.EVENT)
         self._stamp = 0
+        self._level = 0
         self._changed = False
         self._chunks: list[list[bytes]] = [[]]
         self._offset = EVENT_ROW.size
@@ -119,10 +130,11 @@ class Versions:
 
     # --- Entries and transactions ---
 
-    def begin_entry(self, stamp: int) -> None:
-        """Prepare for the writes of a log entry whose timestamp is `stamp` (ms)."""
+    def begin_entry(self, stamp: int, level: int) -> None:
+        """Prepare for the writes of a log entry, given its timestamp (ms) and feature level."""
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
+        self._level = level
 
     def finish_entry(self) -> None:
         """Write the watch events that the current log entry produced to storage, split into rows of
@@ -214,17 +226,18 @@ class Versions:
     def _current(self, row_key: bytes) -> bytes | None:
         version = self._cache.find(row_key, NOT_CACHED)
         if version is NOT_CACHED:
-            version = self._overlay.get(row_key)
+            version = read_current(self._overlay, self.space, row_key)
             if version is not None:
                 self._cache.put(row_key, version)
         return version
 
-    def scan(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys in the range with their current versions, in key order."""
+    def scan(self, key: bytes, range_end: bytes, *, values: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in the range with their current versions, in key order. If `values` is
+        false, a version may contain only its metadata.
+        """
         start, end = table_range(self.space, Table.CURRENT, key, range_end)
-        if start >= end:
-            return
-        for row_key, version in self._overlay.scan(start, end):
+        rows = scan_current(self._overlay, self.space, start, end, reverse=False, values=values)
+        for row_key, version in rows:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
@@ -247,7 +260,6 @@ class Versions:
 
     def put(self, key: bytes, value: bytes, lease: int = 0) -> bytes | None:
         """Set `key` and return the replaced version, if any."""
-        overlay = self._overlay
         escaped = escape(key)
         current = self._current_prefix + escaped
         old = self._current(current)
@@ -262,10 +274,7 @@ class Versions:
         if lease != old_lease:
             self._leases.move(escaped, old_lease, lease)
         version = self._record(key, value, previous, create_revision, number, lease)
-        overlay.put(current, version)
-        self._cache.put(current, version)
-        if self._undo is not None:
-            self._undo.append((current, old))
+        self._set_current(current, old, version)
         return old
 
     def delete(self, key: bytes) -> bytes | None:
@@ -284,12 +293,42 @@ class Versions:
         self._supersede(escaped, old, previous, revision, chunk, offset)
         self._record(key, b"", previous, 0, 0, 0)
         tombstone = self._history_prefix + escaped + REVISION.pack(revision)
-        self._overlay.delete(current)
-        self._cache.put(current, None)
-        self._overlay.put(tombstone, TOMBSTONE)
-        if self._undo is not None:
-            self._undo += ((current, old), (tombstone, None))
+        self._set_current(current, old, None)
+        self._write(tombstone, None, TOMBSTONE)
         return old
+
+    def _set_current(self, row_key: bytes, old: bytes | None, version: bytes | None) -> None:
+        """Store `version` as a key's newest version in place of `old`, or delete the key if
+        `version` is None. `row_key` is the key's storage key.
+        """
+        self._cache.put(row_key, version)
+        old_large = None
+        if old is not None and len(old) >= LARGE_VERSION_BYTES:
+            # The size does not show where `old` is stored, because it may predate level 5.
+            row = self._overlay.get(row_key)
+            if row is not None and len(row) == SUMMARY_BYTES:
+                old, old_large = row, old
+        if (
+            version is not None
+            and len(version) >= LARGE_VERSION_BYTES
+            and self._level >= LARGE_VALUES_LEVEL
+        ):
+            self._write(large_key(self.space, row_key), old_large, version)
+            version = version[:SUMMARY_BYTES]
+        elif old_large is not None:
+            self._write(large_key(self.space, row_key), old_large, None)
+        self._write(row_key, old, version)
+
+    def _write(self, row_key: bytes, old: bytes | None, row: bytes | None) -> None:
+        """Write `row` to storage, or delete the row if it is None. Inside a txn, remember the
+        previous contents `old` for a rollback.
+        """
+        if row is None:
+            self._overlay.delete(row_key)
+        else:
+            self._overlay.put(row_key, row)
+        if self._undo is not None:
+            self._undo.append((row_key, old))
 
     def _record(
         self,
@@ -334,17 +373,14 @@ class Versions:
             self.replaced[escaped, revision] = old
         row_key = self._history_prefix + escaped + REVISION.pack(mod)
         if mod <= self.compacted_revision:
-            self._overlay.put(row_key, INLINE + old)
+            self._write(row_key, None, INLINE + old)
         else:
-            pointer = POINTER.pack(HistoryKind.POINTER, revision, chunk, offset)
-            self._overlay.put(row_key, pointer)
-        if self._undo is not None:
-            self._undo.append((row_key, None))
+            self._write(row_key, None, POINTER.pack(HistoryKind.POINTER, revision, chunk, offset))
 
 
 def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False) -> None:
     """Fill the response message `item` from `key` and its encoded `version`."""
-    create_revision, revision, number, lease, _, _ = VERSION.unpack_from(version)
+    create_revision, revision, number, lease = SUMMARY.unpack_from(version)
     item.key = key
     if not keys_only:
         item.value = version[VERSION.size :]

@@ -20,12 +20,13 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
-from kvorum_server.kv.history import History, RowSource
+from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.scan import Budget, Page, range_rows
+from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import escape
 
 INTEGER_MIN = -(2**63)
@@ -128,7 +129,7 @@ class Operations:
             self._locks.check_write_range(delete.key, delete.range_end)
         to_delete: list[tuple[bytes, bytes]] = []
         next_key = b""
-        for key, version in versions.scan(delete.key, delete.range_end):
+        for key, version in versions.scan(delete.key, delete.range_end, values=delete.previous):
             if len(to_delete) == budget.keys_left or (
                 delete.previous and not budget.take(len(key) + len(version))
             ):

@@ -2,7 +2,8 @@
 
 ::
 
-    current   escaped key             -> version
+    current   escaped key             -> version | summary
+    large     escaped key             -> version
     history   escaped key, revision   -> pointer | inline version | tombstone
     event     last revision, chunk    -> stamp, then (previous, key, version)*
     session   session, entry index    -> stamp, acknowledged_below, (sequence, result)*, owner?
@@ -17,6 +18,8 @@
 A *version* is a header followed by the value. The header holds the create and mod revisions, the
 version number, the lease, and the chunk and offset of the event. A current row and its event
 contain the same bytes, encoded once. A delete creates an event with version number 0 and no value.
+A *summary* is the start of a header; it refers to a version in the large table (see
+``large_values``).
 
 A value is stored at most twice: as the current version and in its entry's event row. When it is
 superseded, a *history* row is written with a pointer into that event row and the superseding
@@ -39,6 +42,9 @@ CHUNK_BYTES = 64 * 1024
 
 VERSION = struct.Struct(">qqqqHI")
 """The header of a stored value: create and mod revision, version, lease, event chunk and offset."""
+
+SUMMARY = struct.Struct(">qqqq")
+"""The first fields of ``VERSION``: create revision, mod revision, version number and lease."""
 
 EVENT = struct.Struct(">qII")
 """The header of an event: replaced revision (0 = none), key length and version length."""

@@ -2,8 +2,8 @@
 
 A page has at most ``limit`` items and a bounded size, and includes the key at which to continue. A
 count or a read at a past revision may still visit many rows, so the work is split into steps. Each
-call of ``advance`` reads ``scan_slice_rows`` rows from an engine snapshot. Most pages need only one
-step.
+call of ``advance`` reads ``scan_slice_rows`` rows from an engine snapshot, and each KiB of a row
+counts as one more row. Most pages need only one step.
 
 A reverse scan reports the next *lower* key. Continue with a range that ends just above that key.
 """
@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterator
 
 from kvorum_proto.command_pb2 import Range, Result
 from kvorum_server.config import Config
-from kvorum_server.kv.history import History, RowSource
+from kvorum_server.kv.history import History, current_rows
 from kvorum_server.kv.mvcc import fill_item
-from kvorum_server.storage.engine import EngineSnapshot
-from kvorum_server.storage.rows import PREFIX_BYTES, Table, table_range, unescape
+from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
+from kvorum_server.storage.rows import PREFIX_BYTES, unescape
 
 Rows = Iterator[tuple[bytes, bytes] | None]
 """(escaped key, version) pairs in scan order. None marks a row that produced no result."""
@@ -27,10 +27,7 @@ def range_rows(view: RowSource, history: History, query: Range) -> Rows:
     """
     if query.revision:
         return history.versions_at(view, query)
-    start, end = table_range(history.space, Table.CURRENT, query.key, query.range_end)
-    if start >= end:
-        return iter(())
-    return _without_prefix(view.scan(start, end, reverse=query.reverse))
+    return _without_prefix(current_rows(view, history.space, query))
 
 
 def _without_prefix(rows: Iterator[tuple[bytes, bytes]]) -> Rows:
@@ -153,10 +150,12 @@ class RangeScan:
         """
         rows_left = self._slice_rows
         for found in self._rows:
-            if found is not None and not self._page.take(*found):
-                break
+            if found is not None:
+                if not self._page.take(*found):
+                    break
+                rows_left -= len(found[1]) // ROW_BYTES
             rows_left -= 1
-            if rows_left == 0:
+            if rows_left <= 0:
                 return None
         self.close()
         if self._on_done is not None:

@@ -13,7 +13,7 @@ from kvorum_proto.command_pb2 import Compare, ErrorCode, Operation, Result, Txn
 from kvorum_server.kv.mvcc import Versions, value_of
 from kvorum_server.kv.operations import Operations
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.rows import VERSION
+from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.scan import Budget
 
 COMPLETE_GETS_LEVEL = 5
@@ -170,7 +170,8 @@ class TxnExecution:
         if not compare.range_end:
             return _compare(compare, self._versions.get(compare.key))
         empty = True
-        for _, version in self._versions.scan(compare.key, compare.range_end):
+        values = compare.WhichOneof("target") == "value"
+        for _, version in self._versions.scan(compare.key, compare.range_end, values=values):
             if self._budget.keys_left == 0:
                 raise Rejection(
                     ErrorCode.RANGE_TOO_LARGE,
@@ -200,5 +201,5 @@ def _compare(compare: Compare, version: bytes | None) -> bool:
     assert target is not None, "the compare has no target"
     present: int = 0
     if version is not None:
-        present = VERSION.unpack_from(version)[_HEADER_FIELDS[target]]
+        present = SUMMARY.unpack_from(version)[_HEADER_FIELDS[target]]
     return _INTEGER_RELATIONS[compare.relation](present, getattr(compare, target))

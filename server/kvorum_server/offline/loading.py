@@ -170,7 +170,7 @@ class BackupLoader:
         for group, its_items in self._spread(saved.group, items).items():
             restored = self.groups[group]
             if restored.replica is not None:
-                engine.write(restored_items(restored.space, its_items))
+                engine.write(restored_items(restored.space, its_items, self._reader.header.level))
                 self._items += len(its_items)
         self._unflushed_bytes += len(block.payload)
         if self._unflushed_bytes >= FLUSH_BYTES:

@@ -27,6 +27,7 @@ from kvorum_proto.command_pb2 import (
     Role,
     User,
 )
+from kvorum_server.kv.large_values import SUMMARY_BYTES, large_key
 from kvorum_server.kv.request_ids import DIGEST_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
@@ -97,6 +98,7 @@ class RowCheck:
     - The meta row refers to an entry in the log that is not older than the durable checkpoint.
     - A current row and the event that wrote it have the same bytes. A key's revisions are in order
       and none is in the future.
+    - A large value that is stored separately and its current row refer to each other.
     - Every event above the compacted revision is the current version of its key or has a history
       row.
     - A history row that is still readable points to its data.
@@ -124,6 +126,7 @@ class RowCheck:
         self._findings = findings
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,
+            Table.LARGE: self._large,
             Table.HISTORY: self._history,
             Table.EVENT: self._event,
             Table.SESSION: self._session,
@@ -235,7 +238,7 @@ class RowCheck:
                 "terminator bytes"
             )
         meta = self._meta_row()
-        create, mod, number, lease, _, _ = VERSION.unpack_from(version)
+        create, mod, number, lease, _, _ = VERSION.unpack_from(self._complete(rest, version))
         if not 0 < create <= mod <= meta.revision or number < 1:
             raise InvalidRow(
                 f"the stored key has inconsistent revisions: create revision {create}, mod "
@@ -250,7 +253,26 @@ class RowCheck:
         if mod > meta.compacted_revision:
             self._unmatched += 1
 
-    def _event_of_current(self, rest: bytes, version: bytes) -> None:
+    def _large(self, rest: bytes, version: bytes) -> None:
+        if self._engine.get(self._current_prefix + rest) != version[:SUMMARY_BYTES]:
+            raise InvalidRow(
+                "a large value is stored for a key, but that key does not exist or has a "
+                "different revision"
+            )
+
+    def _complete(self, escaped: bytes, row: bytes) -> bytes:
+        """Return the newest version of a key including its value, given the key's stored `row`.
+        Raise InvalidRow if the value is stored separately and is missing.
+        """
+        if len(row) != SUMMARY_BYTES:
+            return row
+        version = self._engine.get(large_key(self._space, self._current_prefix + escaped))
+        if version is None:
+            raise InvalidRow("the key's metadata is stored, but its value is missing")
+        return version
+
+    def _event_of_current(self, rest: bytes, row: bytes) -> None:
+        version = self._complete(rest, row)
         _, mod, _, _, chunk, offset = VERSION.unpack_from(version)
         if mod <= self._meta_row().compacted_revision:
             return
@@ -359,7 +381,7 @@ class RowCheck:
         """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
-            if current == version:
+            if current is not None and self._complete(escaped, current) == version:
                 self._unmatched -= 1
                 return
         history_key = self._history_prefix + escaped + REVISION.pack(revision)

@@ -8,17 +8,13 @@ of row order. Two different states have the same hash with probability 2^-64.
 from collections.abc import Iterator
 from hashlib import blake2b
 
-from kvorum_server.kv.history import RowSource
 from kvorum_server.kv.rows import EVENT_KEY, REVISION
-from kvorum_server.storage.engine import SPACE_BYTES, EngineSnapshot
+from kvorum_server.storage.engine import ROW_BYTES, SPACE_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import CLEARED, MetaRow, Table, table_end, table_prefix
 
 Row = tuple[bytes, bytes]
 
 HASH_BYTES = 8
-
-ROW_BYTES = 1024
-"""Hashing this many bytes costs about as much as hashing one more row."""
 
 MODULUS = 1 << 8 * HASH_BYTES
 

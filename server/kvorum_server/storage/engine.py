@@ -10,6 +10,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+ROW_BYTES = 1024
+"""Work that is limited to a number of rows counts this many bytes of a row as one more row."""
+
 SPACE_BYTES = 4
 
 RESERVED_SPACE = 0xFFFFFFFF
@@ -37,6 +40,22 @@ class DataSize:
 
     file_bytes: int
     unflushed_bytes: int
+
+
+class RowSource(Protocol):
+    """A readable source of stored key-value pairs (rows): the storage engine, a snapshot of it, or
+    the write buffer on top of it (``Overlay``).
+    """
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a row, or None if it does not exist."""
+        ...
+
+    def scan(
+        self, start: bytes, end: bytes, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Iterate over the rows in [start, end), in ascending or reverse key order."""
+        ...
 
 
 class EngineSnapshot(Protocol):

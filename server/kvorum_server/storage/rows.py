@@ -46,6 +46,7 @@ class Table(enum.IntEnum):
     DECIDED = 8
     PHASE = 9
     REQUEST = 10
+    LARGE = 11
     MEMBER = 16
     EXPECTED_MEMBER = 17
     REMOVED_MEMBER = 18

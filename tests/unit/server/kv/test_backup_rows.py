@@ -30,6 +30,7 @@ from kvorum_server.kv.group_view import (
 from kvorum_server.kv.session import POSITION_BITS
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rows import DamagedRows, MetaRow
+from kvorum_server.types import FEATURE_LEVEL
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, put, trio
 
@@ -60,7 +61,7 @@ def restored(view: GroupView) -> Harness:
     engine = MemoryEngine()
     meta = restored_meta(view.saved, BUMP)
     engine.write(restored_leases(SPACE, meta, leases_of(view)))
-    engine.write(restored_items(SPACE, items_of(view)))
+    engine.write(restored_items(SPACE, items_of(view), FEATURE_LEVEL))
     engine.write({MetaRow.key(SPACE): meta.encode()})
     return Harness(engine=engine)
 

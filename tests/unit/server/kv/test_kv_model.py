@@ -52,7 +52,11 @@ CONFIG = Config(
 )
 KEYS = st.sampled_from([b"a", b"a\x00", b"a\x00b", b"ab", b"b", b"\xff", b"n1", b"n2"])
 ENDS = st.sampled_from([b"", b"\x00", b"a\x00\x00", b"b", b"n2"])
-VALUES = st.sampled_from([b"", b"x", b"y\x00", b"7", b"-3", b"007", b"9223372036854775807"])
+VALUES = st.one_of(
+    st.sampled_from([b"", b"x", b"y\x00", b"7", b"-3", b"007", b"9223372036854775807"]),
+    st.sampled_from([b"s" * 1023, b"l" * 1024, b"m" * 2000]),
+)
+"""Small values, and values around the size from which they are stored apart from their keys."""
 REVISIONS = st.integers(0, 12)
 LEASES = st.sampled_from([1, 2, 3, 1024, 2048, 3072])
 """IDs that clients choose, and IDs that the group assigns in its first entries."""
@@ -255,7 +259,8 @@ def test_every_scenario_matches_model(story: list[list[Submission] | str], level
 def test_full_garbage_collection_leaves_only_current_rows(story: list[list[Submission]]) -> None:
     """After compaction at the newest revision, one row per key remains."""
     machine = Harness(CONFIG)
-    for submissions in story:
+    for number, submissions in enumerate(story):
+        machine.level = 4 + number % 2
         machine.apply(*(one for one in submissions if may_be_logged(machine, one)))
     newest = Submission(compact=Compact(revision=machine.machine.status().revision))
     machine.do(newest)
@@ -266,6 +271,8 @@ def test_full_garbage_collection_leaves_only_current_rows(story: list[list[Submi
     keys = machine.read(everything).range.count
     tables = Counter(key[4] for key, _ in machine.rows())
     assert tables[Table.CURRENT] == keys
+    summaries = [row for key, row in machine.rows() if key[4] == Table.CURRENT and len(row) == 32]
+    assert tables[Table.LARGE] == len(summaries), "no large value outlives its key"
     assert tables[Table.HISTORY] == 0, "only current versions are kept"
     kept = {
         EVENT_KEY.unpack_from(key, PREFIX_BYTES)[0]

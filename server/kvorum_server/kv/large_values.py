@@ -1,0 +1,97 @@
+"""Stores large values apart from their keys, so that counting and listing keys does not read them.
+
+From feature level 5, a version with a large value is stored in the *large* table. The key's current
+row then holds only a *summary*: the version's revisions, number and lease. A summary is shorter
+than any complete version, so its length identifies it. A value that was written below level 5 stays
+in its current row until the key is written again.
+"""
+
+from collections.abc import Iterator
+
+from kvorum_server.kv.rows import SUMMARY, VERSION
+from kvorum_server.storage.engine import RowSource
+from kvorum_server.storage.rows import (
+    PREFIX_BYTES,
+    DamagedRows,
+    Table,
+    table_end,
+    table_prefix,
+    unescape,
+)
+
+LARGE_VALUES_LEVEL = 5
+"""The first feature level at which large values are stored apart from their keys."""
+
+LARGE_VERSION_BYTES = VERSION.size + 1024
+"""The smallest version that is stored apart. Replicas must agree on it, so it cannot change."""
+
+SUMMARY_BYTES = SUMMARY.size
+
+
+def large_key(space: int, current_key: bytes) -> bytes:
+    """Return the storage key for a user key's large value, given the storage key of its metadata
+    (`current_key`). `space` is the number that prefixes the replica's storage keys.
+    """
+    return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
+
+
+def read_current(view: RowSource, space: int, current_key: bytes) -> bytes | None:
+    """Return the newest version of a user key, including its value, or None if the key does not
+    exist. `current_key` is the key's storage key in the table of current versions.
+
+    Raise DamagedRows if the value is stored separately and is missing.
+    """
+    row = view.get(current_key)
+    if row is None or len(row) != SUMMARY_BYTES:
+        return row
+    return _checked(space, current_key, row, view.get(large_key(space, current_key)))
+
+
+def scan_current(
+    view: RowSource, space: int, start: bytes, end: bytes, *, reverse: bool, values: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Iterate over the storage keys in [start, end) of the table of current versions. Each item is
+    (storage key, version). If `values` is false, large values are not read and their versions
+    contain only metadata.
+
+    The caller must not write to `view` until it stops iterating.
+    """
+    if start >= end:
+        return iter(())
+    rows = view.scan(start, end, reverse=reverse)
+    return _with_values(view, space, rows, start, end, reverse) if values else rows
+
+
+def _with_values(
+    view: RowSource,
+    space: int,
+    rows: Iterator[tuple[bytes, bytes]],
+    start: bytes,
+    end: bytes,
+    reverse: bool,
+) -> Iterator[tuple[bytes, bytes]]:
+    # Both tables have the same order, so a second scan is faster than one lookup per value.
+    large: Iterator[tuple[bytes, bytes]] | None = None
+    for key, row in rows:
+        if len(row) != SUMMARY_BYTES:
+            yield key, row
+            continue
+        wanted = large_key(space, key)
+        if large is None and reverse:
+            large = view.scan(large_key(space, start), wanted + b"\x00", reverse=True)
+        elif large is None:
+            is_open = len(end) == PREFIX_BYTES  # the range extends to the end of the table
+            bound = table_end(space, Table.LARGE) if is_open else large_key(space, end)
+            large = view.scan(wanted, bound)
+        found = next(large, None)
+        yield key, _checked(space, key, row, found[1] if found and found[0] == wanted else None)
+
+
+def _checked(space: int, current_key: bytes, summary: bytes, version: bytes | None) -> bytes:
+    if version is None or not version.startswith(summary):
+        raise DamagedRows(
+            space,
+            f"the value of the key {unescape(current_key[PREFIX_BYTES:])!r} is missing from "
+            "storage, or belongs to another revision of that key",
+        )
+    return version
