@@ -9,6 +9,7 @@
     python -m bench failover       the outage after a kill -9 of the leader, compared with etcd
     python -m bench disturbed      puts during checkpoints or a snapshot, or with 10 times the keys
     python -m bench size           memory, restart time and a hot key, with a million keys
+    python -m bench large          latency, catch-up, backup and disk use with 10 GiB in a partition
     python -m bench watches        the cost and latency of watches under full load
     python -m bench partitions     the overhead of many groups: puts on 1, 4, 16 and 64 partitions
     python -m bench protocols      Raft, Multi-Paxos and write quorums, also with slow followers
@@ -40,6 +41,7 @@ from bench import (
     grpc_serving,
     h2load,
     idle,
+    large,
     partitions,
     picture,
     protocols,
@@ -80,6 +82,7 @@ BENCHMARKS = (
     "failover",
     "disturbed",
     "size",
+    "large",
     "watches",
     "partitions",
     "protocols",
@@ -188,10 +191,10 @@ async def _measure(options: argparse.Namespace, directory: Path) -> Sequence[obj
             starts = await start.measure(directory, options.rounds, _log)
             print(*(one.describe() for one in starts), sep="\n")
             return starts
-    return await _many_partitions(options, directory)
+    return await _measure_scaling(options, directory)
 
 
-async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequence[object]:
+async def _measure_scaling(options: argparse.Namespace, directory: Path) -> Sequence[object]:
     seconds, rounds = options.seconds, options.rounds
     match options.benchmark:
         case "transactions":
@@ -208,6 +211,8 @@ async def _many_partitions(options: argparse.Namespace, directory: Path) -> Sequ
             moved = await rebalancing.measure(directory, options.gigabytes, _log)
             print(moved.describe())
             return [moved]
+        case "large":
+            return await large.measure(directory, options.gib, seconds, rounds, _log)
     raise AssertionError(options.benchmark)
 
 
@@ -346,6 +351,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--keys", type=int, help="key count (default: 100,000; for size 1,000,000)")
     add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")
     add("--gigabytes", type=float, default=1.0, help="data per node, for rebalancing")
+    add("--gib", type=float, default=10.0, help="GiB of values, for large (default: 10)")
     add("--runs", type=int, default=10, help="number of leader kills, for failover")
     return parser
 

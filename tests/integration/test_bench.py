@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from bench import grpc_go
+from bench import grpc_go, large
 from bench.grpc_endpoint import STORE, Endpoint
 from bench.load import Job
+from kvorum_server.config import GIB
 from tests.integration.load_generators import need_load_generators
 from tests.kit.cluster import running_cluster
 
@@ -48,6 +49,25 @@ def test_revisions_benchmark_runs_the_baseline_packages(tmp_path: Path) -> None:
     assert result["rounds"][0]["operations"] > 0
     assert result["baseline_rounds"][0]["operations"] > 0
     assert len(imported.read_text()) == 4, "three nodes and one client"
+
+
+@pytest.mark.timeout(300)
+def test_large_benchmark_finds_all_keys_in_each_phase_and_cleans_up(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    results = run_benchmark(tmp_path, "large", "--gib", str(1 / 128), "--directory", str(data))
+    values = {result["name"]: result["value"] for result in results}
+    for where in ("after loading", "on n2", "after the restore"):
+        assert values[f"keys {where}"] == 1024
+    assert values["keys after the deletion"] == 512
+    assert values["put p99 ratio"] > 0
+    assert not list(data.iterdir())
+
+
+def test_large_benchmark_uses_as_many_nodes_as_fit_on_the_disk() -> None:
+    assert [large.nodes_that_fit(10 * GIB, free * GIB) for free in (100, 50)] == [3, 2]
+    with pytest.raises(SystemExit, match="use a smaller --gib"):
+        large.nodes_that_fit(10 * GIB, 30 * GIB)
 
 
 @pytest.mark.timeout(300)
