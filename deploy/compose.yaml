@@ -9,9 +9,7 @@ name: kvorum
 
 x-kvorum: &kvorum
   image: kvorum:0.3
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never # the service `certificates` builds the image, and the others wait for it
   environment:
     KVORUM_INITIAL_CLUSTER: n1=n1:7400,n2=n2:7400,n3=n3:7400
     KVORUM_TLS_CA: /tls/ca.pem
@@ -36,6 +34,10 @@ services:
   # Each `up` renews the certificates. The nodes reload them without a restart.
   certificates:
     <<: *kvorum
+    # Only one service builds: parallel builds of one tag fail with "image already exists".
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     entrypoint: [sh, -euc]
     command:
       - |

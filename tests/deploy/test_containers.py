@@ -55,6 +55,22 @@ def test_compose_nodes_are_configured_as_one_cluster() -> None:
     assert scraped[0]["static_configs"][0]["targets"] == [f"{name}:7400" for name in nodes]
 
 
+def test_one_service_builds_the_image_and_the_others_wait_without_pulling() -> None:
+    services = compose_file()["services"]
+    (builder,) = (name for name, service in services.items() if "build" in service)
+    build = services[builder]["build"]
+    assert (DEPLOY / build["context"] / build["dockerfile"]).read_text() == DOCKERFILE
+
+    def needs_builder(name: str) -> bool:
+        return name == builder or any(map(needs_builder, services[name].get("depends_on", ())))
+
+    sharing = [name for name, one in services.items() if one["image"] == services[builder]["image"]]
+    assert len(sharing) == 5
+    for name in sharing:
+        assert services[name]["pull_policy"] == "never", name
+        assert needs_builder(name), name
+
+
 def test_every_mounted_file_exists() -> None:
     volumes = [one for service in compose_file()["services"].values() for one in service["volumes"]]
     named = compose_file()["volumes"]
