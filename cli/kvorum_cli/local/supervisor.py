@@ -99,8 +99,11 @@ class StatusPoller:
 
 
 def serves(views: Sequence[NodeView]) -> bool:
-    """Return whether every node is up and every group has a leader."""
-    return all(view.state in SERVING for view in views)
+    """Return whether every node is up and knows the partitions, and every group has a leader."""
+    # A new node publishes its partition table periodically, so it may know the leaders earlier.
+    return all(
+        view.state in SERVING and (view.status is None or view.status.partitions) for view in views
+    )
 
 
 async def run_detached(

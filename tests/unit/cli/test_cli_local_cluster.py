@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,7 @@ from kvorum_cli.views.table import NodeView
 from kvorum_proto.lost_nodes import write_lost_nodes
 from tests.kit.cluster import free_ports
 from tests.kit.shell import KVORUM
+from tests.unit.cli.test_cli_table import NODE
 
 
 def write_manifest(directory: Path, nodes: int = 3) -> None:
@@ -382,6 +384,13 @@ def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:
     shown = [str(part) for part in supervisor.cluster_parts(cluster, views)]
     assert shown[2] == f"n1 exited; the last line of {tmp_path}/n1.log: disk full"
     assert f"up --detach --data {tmp_path}" in shown[3]
+
+
+def test_cluster_is_not_serving_until_every_node_knows_the_partitions() -> None:
+    ready = NodeView("n1", "127.0.0.1:7400", NODE)
+    early = NodeView("n2", "127.0.0.1:7401", replace(NODE, partitions=()))
+    assert supervisor.serves([ready])
+    assert not supervisor.serves([early, ready])
 
 
 def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
