@@ -12,6 +12,7 @@ assertions disabled, because they protect the data.
 import asyncio
 import gc
 import os
+import signal
 import sys
 from collections.abc import Coroutine, Sequence
 
@@ -34,6 +35,7 @@ def main() -> None:
     os.umask(0o077)
     if len(sys.argv) > 1 and sys.argv[1] in offline.TOOLS:
         _require_extra()
+        _exit_on_termination()
         sys.exit(offline.run(sys.argv[1], sys.argv[2:]))
     warnings: list[str] = []
     try:
@@ -48,6 +50,15 @@ def _require_extra() -> None:
     """Exit with an error if the server's dependencies (`kvorum[server]`) are not installed."""
     if problem := installation_problem():
         sys.exit(_report_error(problem, 1))
+
+
+def _exit_on_termination() -> None:
+    """Raise `SystemExit` on SIGTERM or SIGHUP, so that an offline tool deletes its temporary files.
+    A signal that the parent process set to be ignored stays ignored.
+    """
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
 
 
 def serve(config: Config, warnings: Sequence[str] = ()) -> int:

@@ -10,6 +10,8 @@ import resource
 import shutil
 import subprocess
 import sys
+import sysconfig
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -27,15 +29,18 @@ from tests.unit.project.test_docs import ROOT
 SYSTEMD = DEPLOY / "systemd"
 EXPOSURE_MAX = 2.5
 INSTALLED = "/opt/kvorum"
+PYTHON = f"/opt/python/bin/python{sysconfig.get_python_version()}"
+"""The interpreter in the sandbox. Its original path may be in the home directory of root."""
 CONFIG = "/etc/kvorum/kvorum.toml"
 
 SANDBOX = """
 mount --bind "$1" /var/lib
 mount -t tmpfs tmpfs /opt
-mkdir /opt/kvorum /opt/source
+mkdir /opt/kvorum /opt/source /opt/python
 mount --bind "$2" /opt/kvorum
 mount --bind "$3" /opt/source
-shift 3
+mount --bind "$4" /opt/python
+shift 4
 exec "$@"
 """
 """A script that mounts the unit's directories inside a private mount namespace."""
@@ -89,15 +94,16 @@ def test_example_configuration_is_valid(tmp_path: Path) -> None:
 class UnitCluster(Cluster):
     """Nodes that are started as the unit specifies, each with its own directories."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, count: int) -> None:
+        super().__init__(directory, count)
         authority = Authority(directory / "certificates")
         user = authority.user("ann")
         self.client_tls = TLS(user.ca, user.certificate, user.key)
         self.processes: list[subprocess.Popen[bytes]] = []
         self.logs = [directory / f"{node.name}.log" for node in self.nodes]
-        for node, log in zip(self.nodes, self.logs, strict=True):
-            machine = directory / f"machine-{node.name}"
+        self.machines = [directory / f"machine-{node.name}" for node in self.nodes]
+        self._commands: list[Sequence[str | Path]] = []
+        for node, machine in zip(self.nodes, self.machines, strict=True):
             owner = install(machine)
             config = (SYSTEMD / "kvorum.toml").read_text()
             for key, value in (
@@ -113,9 +119,13 @@ class UnitCluster(Cluster):
                 shutil.chown(placed, int(owner), int(owner))
                 here = f'"/{placed.relative_to(machine)}"'
                 config = re.sub(rf"^tls_{kind} = .*$", f"tls_{kind} = {here}", config, flags=re.M)
-            (machine / "var/lib/kvorum.toml").write_text(config)
-            with log.open("wb") as output:
-                command = command_of_unit(machine, owner)
+            (machine / "var/lib/kvorum.toml").write_text(f"{config}replicas = {count}\n")
+            self._commands.append(command_of_unit(machine, owner))
+
+    def start(self) -> None:
+        """Start all nodes."""
+        for command, log in zip(self._commands, self.logs, strict=True):
+            with log.open("ab") as output:
                 self.processes.append(
                     subprocess.Popen(command, stdout=output, stderr=output, env=environment())
                 )
@@ -144,7 +154,17 @@ def environment() -> dict[str, str]:
     """Return an environment that imports this checkout from a path the unit's user can read."""
     sources = ("client", "server", "cli", "proto")
     kept = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}
-    return kept | {"PYTHONPATH": os.pathsep.join(f"/opt/source/{source}" for source in sources)}
+    packages = sysconfig.get_path("purelib", vars={"base": INSTALLED})
+    path = os.pathsep.join([*(f"/opt/source/{source}" for source in sources), packages])
+    return kept | {"PYTHONPATH": path, "LD_LIBRARY_PATH": "/opt/python/lib"}
+
+
+def sandbox(machine: Path) -> Sequence[str | Path]:
+    """Return the prefix of a command that sees the directories of `machine`."""
+    return [
+        *("unshare", "--mount", "--propagation", "private"),
+        *("sh", "-ec", SANDBOX, "sh", machine / "var/lib", sys.prefix, ROOT, sys.base_prefix),
+    ]
 
 
 def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
@@ -160,20 +180,20 @@ def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
     powers = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
     start = unit["ExecStart"].replace(CONFIG, "/var/lib/kvorum.toml").split()
     return [
-        *("unshare", "--mount", "--propagation", "private"),
-        *("sh", "-ec", SANDBOX, "sh", machine / "var/lib", sys.prefix, ROOT),
-        *("prlimit", *limits, "setpriv", *identity, *powers, f"{INSTALLED}/bin/python", *start),
+        *sandbox(machine),
+        *("prlimit", *limits, "setpriv", *identity, *powers, PYTHON, *start),
     ]
 
 
 @pytest.fixture
-def machines(tmp_path: Path) -> Iterator[UnitCluster]:
-    """Yield three nodes that were started as the unit specifies."""
+def machines(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[UnitCluster]:
+    """Yield nodes that were started as the unit specifies: three, or as many as the parameter."""
     need_root()
     need_mounts()
     need("setpriv", "systemd-sysusers", "systemd-tmpfiles")
-    cluster = UnitCluster(tmp_path)
+    cluster = UnitCluster(tmp_path, getattr(request, "param", 3))
     try:
+        cluster.start()
         yield cluster
     finally:
         cluster.end()
@@ -188,3 +208,57 @@ async def test_a_cluster_runs_as_the_units_start_it(machines: UnitCluster) -> No
     first.terminate()
     assert first.wait(PATIENCE_SECONDS) == 0, machines.logs[0].read_text()
     await machines.ready()
+
+
+def documented_restore() -> list[str]:
+    """Return the commands in the manual's steps for a restore on several machines."""
+    page = (ROOT / "docs/operate/backup-and-repair.md").read_text().replace("\\\n", " ")
+    section = page.partition("### Restore on several machines")[2].partition("\n### ")[0]
+    return re.findall(r"^ +# (.+)$", section, re.MULTILINE)
+
+
+def run_as_root_on(machine: Path, commands: Sequence[str], directory: Path) -> None:
+    """Run the shell `commands` in `directory`, with the directories and users of `machine`."""
+    mounts = []
+    for name in ("passwd", "group"):
+        merged = machine / name
+        merged.write_text((machine / "etc" / name).read_text() + Path("/etc", name).read_text())
+        mounts.append(f"mount --bind {merged} /etc/{name}")
+    script = "\n".join([*mounts, *commands])
+    script = script.replace(f"{INSTALLED}/bin/", f"{PYTHON} {INSTALLED}/bin/")
+    command = [*sandbox(machine), "sh", "-euc", script]
+    subprocess.run(command, cwd=directory, env=environment(), check=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("machines", [1], indirect=True)
+async def test_documented_restore_produces_a_cluster_that_the_unit_starts(
+    machines: UnitCluster, tmp_path: Path
+) -> None:
+    need("runuser")
+    home = tmp_path / "root"
+    home.mkdir(mode=0o700)
+    async with machines.client() as kv:
+        await kv.put("key", "saved")
+        with (home / "nightly.kvb").open("wb") as file:
+            await kv.backup(file)
+        await kv.put("key", "lost")
+    stop, *steps, start = documented_restore()
+    assert (stop, start) == ("systemctl stop kvorum", "systemctl start kvorum")
+    machines.end()
+    now = time.time_ns() // 1000
+    example = load(["--config", str(SYSTEMD / "kvorum.toml")], {})
+    for node, machine in zip(machines.nodes, machines.machines, strict=True):
+        commands = [
+            step.replace(example.initial_cluster, machines.initial).replace(
+                "--name n1", f"--name {node.name}"
+            )
+            for step in steps
+        ]
+        run_as_root_on(machine, [f"NOW={now}", *commands], home)
+    machines.start()
+    async with machines.client() as kv:
+        item = await kv.get("key")
+        assert item is not None
+        assert item.value == b"saved"
+        assert (await kv.put("key", "new")).revision > now

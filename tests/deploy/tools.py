@@ -13,6 +13,7 @@ PACKAGES = {
     "kubectl": "kubernetes-client",
     "prometheus": "prometheus",
     "promtool": "prometheus",
+    "runuser": "util-linux",
     "setpriv": "util-linux",
     "systemd-analyze": "systemd",
     "systemd-sysusers": "systemd",

@@ -28,7 +28,8 @@ from kvorum_cli.settings import (
     settings,
     show_help_without_subcommand,
 )
-from kvorum_cli.views.output import as_typed, write_json, write_line
+from kvorum_cli.signals import exiting_on_termination
+from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
 from kvorum_cli.views.table import human_size
 from kvorum_proto.wire.backup_file import (
     FORMAT,
@@ -212,7 +213,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     kvorum backup restore nightly.kvb --data ./new && kvorum up --data ./new
     kvorum backup restore nightly.kvb --data ./new --nodes 3
     kvorum backup restore nightly.kvb --data /var/lib/kvorum/data --name n1 --token 2026-11-23
-    --initial-cluster n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400
+    --revision-min "$NOW" --initial-cluster n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400
     """,
 )
 @click.argument("file", type=BACKUP_FILE)
@@ -282,7 +283,10 @@ def restore(
     """Create a new cluster from FILE.
 
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
-    affected.
+    affected. Run the command as the user that will run the node.
+
+    With --name, pass the output of one 'date +%s%6N' as --revision-min on all machines. Otherwise
+    two restores of the same file reuse fencing tokens.
     """
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):
@@ -300,11 +304,13 @@ def restore(
         write_quorum=write_quorum,
         without_users=without_users,
     )
-    with progress_bar("restoring") as show:
+    with exiting_on_termination(), progress_bar("restoring") as show:
         if name and initial_cluster and token:
             restored = restore_one(options, data, name, initial_cluster, token, show)
         else:
             restored = restore_here(options, data, nodes or 1, base_port, show)
+    for warning in restored.warnings:
+        write_note(warning)
     if settings().json:
         write_json(
             {

@@ -47,7 +47,7 @@ def export(file: str, prefix: str, force: bool) -> None:
         _export_to_standard_output(stem)
         return
     path = Path(file)
-    with exiting_on_termination(), new_file(path, force=force) as opened:
+    with new_file(path, force=force) as opened:
         count = call(lambda client: _write(client, stem, opened))
     if settings().json:
         write_json({"file": str(path), "keys": count})

@@ -5,9 +5,9 @@ knows the contents of a data directory, and it creates one atomically. ``cluster
 last, so ``kvorum up`` rejects an incomplete restore. If one directory fails, the earlier ones are
 removed.
 
-The subprocess reports progress and its final result as JSON lines, and an error as one line on
-standard error. It runs in its own session, so that it receives Ctrl-C exactly once, forwarded by
-this process, and has time to clean up.
+The subprocess reports progress and its final result as JSON lines, and an error or warning as one
+line on standard error. It runs in its own session, so that it receives only one signal, from this
+process, and has time to clean up.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import contextlib
 import json
 import secrets
 import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -33,6 +32,7 @@ from kvorum_proto.wire.backup_file import BackupError, BackupReader
 USAGE_CODE = 2
 REFUSED_CODE = 1
 """Exit codes of ``kvorum-server restore``."""
+SERVER_PREFIX = "kvorum-server: "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,6 +60,7 @@ class Restored:
     revisions: dict[int, int]
     file_items: int
     """The number of items in the whole file; a node may hold only some partitions."""
+    warnings: tuple[str, ...]
 
 
 def restore_one(
@@ -93,7 +94,8 @@ def restore_here(
         write_quorum=options.write_quorum,
     ).manifest()
     options = replace(options, replicas=manifest.replicas)
-    if options.revision_bump is None and options.revision_min is None:
+    starts_at_clock = options.revision_bump is None and options.revision_min is None
+    if starts_at_clock:
         # No partition sustains a million writes per second, so this exceeds every revision issued
         # after an earlier restore of the same file.
         options = replace(options, revision_min=time.time_ns() // 1000)
@@ -126,7 +128,9 @@ def restore_here(
                 data.rmdir()
         raise
     names = tuple(node.name for node in manifest.nodes)
-    return replace(restored, names=names, items=restored.file_items)
+    # A revision from the clock is higher in every later restore, so no fencing token is reused.
+    warnings = () if starts_at_clock else restored.warnings
+    return replace(restored, names=names, items=restored.file_items, warnings=warnings)
 
 
 def _header(file: Path) -> BackupHeader:
@@ -181,18 +185,19 @@ def _run(
                     progress(int(str(last["read_bytes"])))
             stderr_text = child.stderr.read()
         except BaseException:
-            child.send_signal(signal.SIGINT)
+            child.terminate()
+            child.communicate()
             raise
     if child.returncode != 0:
         raise _stop(child.returncode, stderr_text)
-    return _restored(name, last["restored"])
+    return _restored(name, last["restored"], stderr_text)
 
 
 def _stop(code: int, stderr_text: str) -> Stop:
     """Return the `Stop` error for a ``kvorum-server restore`` process that exited with `code` and
     printed `stderr_text`. An unexpected exit code or output is reported as a bug.
     """
-    line = stderr_text.strip().removeprefix("kvorum-server: ")
+    line = stderr_text.strip().removeprefix(SERVER_PREFIX)
     if code == USAGE_CODE:
         return Stop(Exit.USAGE, line)
     if code == REFUSED_CODE and "\n" not in line:
@@ -200,8 +205,13 @@ def _stop(code: int, stderr_text: str) -> Stop:
     return Stop(Exit.BUG, f"kvorum-server restore exited with {code}: {line}")
 
 
-def _restored(name: str, result: object) -> Restored:
+def _restored(name: str, result: object, stderr_text: str) -> Restored:
     assert isinstance(result, dict), "the last line contains the result"
     revisions = {int(group): int(revision) for group, revision in result["revisions"].items()}
     items, file_items = int(result["items"]), int(result["file_items"])
-    return Restored((name,), str(result["cluster_id"]), items, revisions, file_items)
+    warnings = tuple(
+        line.removeprefix(SERVER_PREFIX)
+        for line in stderr_text.splitlines()
+        if line.startswith(SERVER_PREFIX)
+    )
+    return Restored((name,), str(result["cluster_id"]), items, revisions, file_items, warnings)

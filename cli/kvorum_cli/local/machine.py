@@ -48,7 +48,7 @@ def findings(directory: Path) -> Iterator[Finding]:
 def sync_times_ms(directory: Path) -> list[float]:
     """Return the sync times of several small writes in `directory`, sorted."""
     times: list[float] = []
-    with tempfile.NamedTemporaryFile(dir=directory, prefix=".kvorum-doctor-") as file:
+    with tempfile.TemporaryFile(dir=directory, prefix=".kvorum-doctor-") as file:
         ends_at = time.perf_counter() + SYNCING_SECONDS_MAX
         while len(times) < SYNCS and time.perf_counter() < ends_at:
             file.write(os.urandom(SYNC_BYTES))

@@ -13,6 +13,7 @@ import hashlib
 import json
 import os
 import shutil
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -134,12 +135,31 @@ def main(arguments: Sequence[str]) -> int:
     """Run ``kvorum-server restore``, and print its progress and a summary as JSON lines. Return the
     exit code.
     """
+    wanted = _parse_arguments(arguments)
     try:
-        restored = restore(_parse_arguments(arguments), _print_progress)
+        restored = restore(wanted, _print_progress)
     except (BackupError, RestoreError) as error:
         return report_error(str(error), 1)
     print(json.dumps({"restored": restored}), flush=True)
+    print(f"kvorum-server: warning: {_token_warning(wanted.revision_min)}", file=sys.stderr)
     return 0
+
+
+def _token_warning(revision_min: int) -> str:
+    """Return a warning that describes when a restored cluster reuses fencing tokens.
+
+    A restore cannot detect earlier restores of the same file, so it always warns.
+    """
+    if revision_min:
+        return (
+            "restoring this backup again with the same --revision-min reuses fencing tokens; run "
+            "'date +%s%6N' for each restore and use the result on all its nodes"
+        )
+    return (
+        "restoring this backup twice without --revision-min reuses fencing tokens; if it was "
+        "restored before, restore it again with the output of one 'date +%s%6N' as --revision-min "
+        "on all nodes"
+    )
 
 
 def restore(wanted: Restore, report: Report) -> dict[str, object]:
@@ -370,7 +390,8 @@ def _add_changes(options: ToolOptions) -> None:
         "--revision-min",
         type=_number(0, COUNTER_MAX),
         default=0,
-        help="Minimum starting revision. Use the same value on each node.",
+        help="Minimum starting revision, such as the current time in microseconds. Use the same "
+        "value on each node, and a higher one for each restore, or fencing tokens are reused.",
     )
     options.add_argument(
         "--write-quorum",

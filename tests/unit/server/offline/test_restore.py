@@ -410,6 +410,20 @@ def test_subcommand_prints_progress_and_result_as_json(
 
 
 @pytest.mark.parametrize(
+    ("more", "condition"),
+    [((), "without --revision-min"), (("--revision-min", "500"), "with the same --revision-min")],
+)
+def test_subcommand_warns_of_reused_fencing_tokens(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], more: tuple[str, ...], condition: str
+) -> None:
+    file_of(tmp_path / "a.kvb")
+    assert main(command(tmp_path, *more)) == 0
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith("kvorum-server: warning: ")
+    assert f"{condition} reuses fencing tokens" in line
+
+
+@pytest.mark.parametrize(
     ("more", "code", "report"),
     [
         ((), 1, "a.kvb is not a kvorum backup"),

@@ -1,0 +1,99 @@
+"""The backup commands warn of reused fencing tokens, and clean up when they are terminated."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from kvorum_cli.main import run
+from tests.kit.cluster import PATIENCE_SECONDS, eventually, free_ports
+from tests.unit.server.offline.test_restore import command, file_of
+
+pytestmark = pytest.mark.slow
+
+KVORUM = (sys.executable, "-c", "from kvorum_cli.main import main; main()")
+ONE_MACHINE = ("--name", "n1", "--initial-cluster", "n1=127.0.0.1:7400", "--token", "t")
+
+
+@pytest.mark.parametrize(
+    ("options", "warnings"),
+    [(ONE_MACHINE, 1), (("--nodes", "2", "--revision-bump", "5"), 1), ((), 0)],
+)
+def test_restore_warns_once_unless_revisions_start_at_the_clock(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...], warnings: int
+) -> None:
+    file = file_of(tmp_path / "a.kvb")
+    restore = ["backup", "restore", str(file), "--data", str(tmp_path / "new"), *options]
+    assert run([*restore, "--output", "json"]) == 0
+    output = capsys.readouterr()
+    assert set(json.loads(output.out)) == {"data", "nodes", "cluster_id", "items", "revisions"}
+    lines = output.err.splitlines()
+    assert len(lines) == warnings
+    assert all(line.startswith("kvorum: warning: ") for line in lines)
+    assert all("without --revision-min reuses fencing tokens" in line for line in lines)
+
+
+@pytest.mark.parametrize("subcommand", ["backup save", "export"])
+def test_terminated_command_deletes_its_partial_file(tmp_path: Path, subcommand: str) -> None:
+    port = free_ports(1)[0]
+    options = ("--endpoints", f"127.0.0.1:{port}", "--timeout", "600")
+    with (
+        socket.create_server(("127.0.0.1", port)) as silent,
+        subprocess.Popen([*KVORUM, *options, *subcommand.split(), tmp_path / "file"]) as process,
+    ):
+        try:
+            silent.settimeout(PATIENCE_SECONDS)
+            with silent.accept()[0]:
+                assert [file.suffix for file in tmp_path.iterdir()] == [".part"]
+                process.terminate()
+                assert process.wait(PATIENCE_SECONDS) == 128 + signal.SIGTERM
+        finally:
+            process.kill()
+    assert list(tmp_path.iterdir()) == []
+
+
+PAUSE_IN_SECOND_NODE = """
+import os, sys, time
+
+def pause(event, arguments):
+    if event == "os.rename" and str(arguments[0]).endswith("n2.restoring"):
+        open(os.environ["PAUSED"], "w").close()
+        while True:
+            time.sleep(0.01)
+
+sys.addaudithook(pause)
+"""
+"""A ``sitecustomize`` module that pauses the restore of n2 just before it would complete."""
+
+
+@pytest.mark.parametrize("program", ["kvorum", "kvorum-server"])
+async def test_terminated_restore_deletes_its_directories(tmp_path: Path, program: str) -> None:
+    work, paused = tmp_path / "work", tmp_path / "paused"
+    work.mkdir()
+    file = file_of(work / "a.kvb")
+    (tmp_path / "sitecustomize.py").write_text(PAUSE_IN_SECOND_NODE)
+    path = os.pathsep.join([str(tmp_path), *sys.path])
+    arguments = {
+        "kvorum": [*KVORUM, "backup", "restore", file, "--data", work / "new", "--nodes", "2"],
+        "kvorum-server": [
+            *(sys.executable, "-m", "kvorum_server", "restore"),
+            *command(work, "--name", "n2", "--data", str(work / "n2")),
+        ],
+    }[program]
+
+    async def is_paused() -> bool:
+        return paused.exists()
+
+    environment = os.environ | {"PYTHONPATH": path, "PAUSED": str(paused)}
+    with subprocess.Popen(arguments, env=environment) as process:
+        try:
+            await eventually(is_paused, "the restore of n2 has begun")
+        finally:
+            process.terminate()
+        assert process.wait(PATIENCE_SECONDS) == 128 + signal.SIGTERM
+    assert list(work.iterdir()) == [file]
