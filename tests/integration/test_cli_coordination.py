@@ -94,12 +94,13 @@ def test_lock_of_a_killed_holder_is_released_after_its_ttl(cluster: Cluster) -> 
             assert line_of(second) == "my turn"
 
 
+@pytest.mark.slow
 def test_revoking_the_lease_stops_the_lock_holder(kvorum: Shell, cluster: Cluster) -> None:
-    with started(cluster.endpoints, "lock", "taken", "--ttl", "3", "--", *SLEEPER) as holder:
+    with started(cluster.endpoints, "lock", "taken", "--ttl", "9", "--", *SLEEPER) as holder:
         line_of(holder)
         leases = kvorum.json("lease", "list")["leases"]
         assert isinstance(leases, list)
-        (lease,) = [one["lease"] for one in leases if one["ttl"] == 3.0]
+        (lease,) = [one["lease"] for one in leases if one["ttl"] == 9.0]
         kvorum("lease", "revoke", str(lease))
         assert holder.wait(PATIENCE_SECONDS) == Exit.LOST
         assert holder.stderr is not None

@@ -197,9 +197,7 @@ class HeldCommand:
             losing = asyncio.create_task(self._until_lost(held))
             try:
                 await asyncio.wait((self._ended, losing), return_when=asyncio.FIRST_COMPLETED)
-                is_lost = not self._ended.done()
-                if is_lost:
-                    write_note(f"{self._name} {losing.result()}: the command is stopped")
+                is_lost = losing.done() and losing.result()
             finally:
                 losing.cancel()
                 await self._end()
@@ -209,9 +207,9 @@ class HeldCommand:
                 write_note(f"{self._name} was lost while this process was paused")
             raise Stop(Exit.LOST)
 
-    async def _until_lost(self, held: Held) -> str:
+    async def _until_lost(self, held: Held) -> bool:
         """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
-        Return the reason, as a phrase for an error message.
+        If the command is still running then, report the loss and return True.
 
         While waiting, keep extending the deadline at which the watchdog process kills the command.
         """
@@ -220,8 +218,14 @@ class HeldCommand:
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await held.lost.wait()
+        # If this process was paused, the watchdog has killed the command and SIGCHLD is pending.
+        self._check_child()
+        if self._ended.done():
+            return False
+        reason = "was lost" if held.lost.is_set() else "could not be renewed"
         self._allow(remaining)
-        return "was lost" if held.lost.is_set() else "could not be renewed"
+        write_note(f"{self._name} {reason}: the command is stopped")
+        return True
 
     def _allow(self, seconds: float) -> None:
         """Send a new deadline to the watchdog process. The watchdog kills the child command if that
@@ -233,7 +237,10 @@ class HeldCommand:
         assert self._watchdog.stdin is not None, "it was started with a pipe"
         try:
             os.write(self._watchdog.stdin.fileno(), watchdog.DEADLINE.pack(until))
-        except BrokenPipeError:  # the watchdog was killed
+        except BrokenPipeError:
+            if self._watchdog.wait() == watchdog.OVERDUE:
+                return  # it has killed the command; keep its exit code for `_was_killed_overdue`
+            # The watchdog itself was killed.
             self._watchdog.communicate()
             self._watchdog = self._start_watchdog()
             self._allow(seconds)

@@ -270,11 +270,13 @@ def test_command_is_killed_when_holder_is_killed() -> None:
 @pytest.mark.slow
 def test_command_is_killed_when_holder_is_paused() -> None:
     with running("sh", "-c", f"trap '' TERM; {SLEEPER}", ttl="3") as (process, pid):
-        left = read_pids(process)
+        left = [*read_pids(process), *watchdogs_of(pid)]
         os.kill(pid, signal.SIGSTOP)
         expect_gone(left)
         os.kill(pid, signal.SIGCONT)
-        assert process.wait(TIMEOUT_SECONDS) == 128 + signal.SIGKILL
+        _, notes = process.communicate(timeout=TIMEOUT_SECONDS)
+    assert process.returncode == Exit.LOST
+    assert "the place was lost while this process was paused\n" in notes
 
 
 def test_killed_watchdog_is_restarted() -> None:
