@@ -175,7 +175,8 @@ class Workload:
 
     def _value(self) -> bytes:
         self.written += 1
-        size = self.options.value_bytes
+        # A quarter of the large values exceeds 1 KiB, so that keys move between both row layouts.
+        size = self.options.value_bytes * (1 if self.written % 4 else 3)
         if self.generator.random() < (0.8 if size else 0.2):
             return (b"text %d" % self.written).ljust(size)
         return b"%d" % (self.written * 1000)

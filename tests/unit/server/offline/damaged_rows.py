@@ -7,6 +7,7 @@ Each function reads a healthy replica and returns the rows to write (None delete
 from collections.abc import Callable
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_server.kv.large_values import SUMMARY_BYTES
 from kvorum_server.kv.rows import (
     DECIDED_KEY,
     DECIDED_ROW,
@@ -52,6 +53,16 @@ def lost_key(engine: RocksEngine, space: int) -> Rows:
 def short_version(engine: RocksEngine, space: int) -> Rows:
     key, version = newest_row(engine, space, Table.CURRENT)
     return {key: version[: VERSION.size - 1]}
+
+
+def lost_large_value(engine: RocksEngine, space: int) -> Rows:
+    key, version = newest_row(engine, space, Table.CURRENT)
+    return {key: version[:SUMMARY_BYTES]}
+
+
+def large_value_without_a_key(engine: RocksEngine, space: int) -> Rows:
+    _, version = newest_row(engine, space, Table.CURRENT)
+    return {table_prefix(space, Table.LARGE) + escape(b"gone"): version}
 
 
 def future_version(engine: RocksEngine, space: int) -> Rows:
@@ -190,6 +201,8 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (another_value, "at revision 51, but the change event of that revision is missing"),
     (lost_key, "but that version of the key is missing from storage"),
     (short_version, "the current row has an invalid length"),
+    (lost_large_value, "the key's metadata is stored, but its value is missing"),
+    (large_value_without_a_key, "a large value is stored for a key, but that key does not exist"),
     (future_version, "in a group whose current revision is"),
     (lost_event, "is missing or has a different key or value"),
     (short_event, "a stored change event is truncated"),

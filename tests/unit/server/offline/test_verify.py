@@ -10,6 +10,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.config import Config, ConfigError
+from kvorum_server.events import Proposed
 from kvorum_server.offline.log_check import LogCheck
 from kvorum_server.offline.report import FINDINGS_MAX, DirectoryReport, Finding, Findings
 from kvorum_server.offline.row_check import RowCheck
@@ -23,8 +24,8 @@ from kvorum_server.storage.recovery import RecoveredReplica
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import Table, escape, table_prefix
 from kvorum_server.storage.segment import PREFIX_BYTES, write_at
-from kvorum_server.types import Configuration, Entry, EntryKind, HardState
-from tests.unit.server.multigroup.manager_setup import GROUP
+from kvorum_server.types import CATALOG_GROUP, Configuration, Entry, EntryKind, HardState
+from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, encoded
 from tests.unit.server.offline.damaged_rows import DAMAGES, Damage
 from tests.unit.server.offline.offline_setup import (
     CONFIG,
@@ -303,6 +304,21 @@ def test_rows_that_contradict_each_other_are_found(
     report = checked(data)
     assert any(message in finding.message for finding in report.findings.kept), report.findings.kept
     assert all("group 1, row " in finding.message for finding in report.findings.kept)
+
+
+def test_large_values_are_clean(tmp_path: Path) -> None:
+    node = DiskNode(tmp_path)
+    node.found()
+    for _ in range(100):  # the member reports the levels that it supports
+        node.tick()
+    raising = wire.Submission(raise_level=wire.RaiseLevel(level=5))
+    node.turn(Proposed(CLIENT, CATALOG_GROUP, (1000,), encoded(raising)))
+    for key, size in ((b"a", 2000), (b"b", 2000), (b"c", 2000), (b"a", 3000), (b"b", 1)):
+        node.submit(wire.Submission(put=wire.Put(key=key, value=bytes(size))))
+    node.stop()
+    report = checked(tmp_path)
+    assert not report.findings.kept
+    assert report.groups[1].rows["large"] == 2
 
 
 def test_replica_that_applied_nothing_is_clean_without_rows() -> None:
