@@ -511,6 +511,17 @@ class ConsensusCore:
             return True
         return self.leader is not None and self.elapsed <= self.config.election_ticks_max
 
+    def is_caught_up(self, lag_ms_max: int) -> bool:
+        """Return whether this replica has applied the entries that were committed more than
+        `lag_ms_max` milliseconds ago. The result is an estimate for health checks.
+
+        A leader has caught up once it has applied an entry of its own term.
+        """
+        if isinstance(self.state, Follower):
+            caught_up_at = self.state.caught_up_at(self._applied)
+            return caught_up_at > 0 and self.now_ms - caught_up_at <= lag_ms_max
+        return isinstance(self.state, Leader) and self.log.term_of(self._applied) == self.term
+
     def status(self) -> Status:
         """Return a consistent view of this replica's state."""
         leader = self.state if isinstance(self.state, Leader) else None

@@ -35,7 +35,7 @@ REBUILDING_WAIT_TIMEOUTS = 3
 class Follower:
     """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
 
-    __slots__ = ("_confirmed", "_fresh_at", "_responded_at", "core")
+    __slots__ = ("_announced", "_confirmed", "_fresh_at", "_reached_at", "_responded_at", "core")
 
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
@@ -44,6 +44,9 @@ class Follower:
         """(commit index, time): once that index is applied, the state is current as of that time.
         """
         self._responded_at: int | None = None
+        self._announced: tuple[int, int] | None = None
+        """(commit index, time received) of an append request, kept until that index is applied."""
+        self._reached_at = 0
 
     def fresh_at(self, applied: int) -> int:
         """Return the latest time (ms) at which this follower is known to have had all committed
@@ -53,6 +56,18 @@ class Follower:
             self._fresh_at = max(self._fresh_at, self._confirmed[1])
             self._confirmed = None
         return self._fresh_at
+
+    def caught_up_at(self, applied: int) -> int:
+        """Estimate the latest time (ms) at which the leader had committed no entry beyond the log
+        index `applied`. Return 0 if no such time is known.
+
+        Unlike ``fresh_at``, the result ignores network delays, so it must not be used for reads. In
+        return, it also advances on a follower that is always a few entries behind.
+        """
+        if self._announced is not None and self._announced[0] <= applied:
+            self._reached_at = self._announced[1]
+            self._announced = None
+        return max(self._reached_at, self.fresh_at(applied))
 
     def tick(self) -> bool:
         """Start an election if the election timeout has expired, and return whether one started.
@@ -98,6 +113,8 @@ class Follower:
         """Handle the leader's AppendEntries request (Raft paper, figure 2)."""
         core = self.core
         log = core.log
+        if self._announced is None:
+            self._announced = (request.commit, core.now_ms)
         if request.previous_index < core.commit:
             # A stale request, or a probe that went back too far. All logs match up to the commit
             # index.

@@ -145,7 +145,7 @@ class JsonGateway:
         return json_response({"etcdserver": ETCD_VERSION, "etcdcluster": cluster_version})
 
     async def _health(self, _: web.Request) -> web.Response:
-        reason = "; ".join(check.failure for check in self._checks() if check.failure)
+        reason = "; ".join(check.failure for check in self._checks() if check.fails_probe)
         try:
             self._api.keyspace()
         except EtcdError as error:

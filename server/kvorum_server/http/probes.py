@@ -9,10 +9,20 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A readiness condition. ``failure`` is a short reason, or empty if the check passes."""
+    """The result of a health check. ``failure`` is a short reason, or empty if the check passes.
+
+    A check that is not ``required`` appears in metrics and verbose responses, but the node stays
+    ready if it fails.
+    """
 
     name: str
     failure: str = ""
+    required: bool = True
+
+    @property
+    def fails_probe(self) -> bool:
+        """Whether this check is required and has failed."""
+        return self.required and bool(self.failure)
 
 
 def report(name: str, checks: Sequence[Check], *, verbose: bool) -> tuple[int, str]:
@@ -20,17 +30,17 @@ def report(name: str, checks: Sequence[Check], *, verbose: bool) -> tuple[int, s
 
     >>> report("readyz", [Check("member"), Check("leader")], verbose=False)
     (200, 'ok\\n')
-    >>> status, text = report("readyz", [Check("member"), Check("disk", "is full")], verbose=True)
+    >>> status, text = report("readyz", [Check("member"), Check("leader", "none")], verbose=True)
     >>> print(status, text, end="")
     503 [+] member: ok
-    [-] disk: is full
+    [-] leader: none
     readyz failed
     """
-    failed = any(check.failure for check in checks)
+    failed = any(check.fails_probe for check in checks)
     lines = [
         f"[-] {check.name}: {check.failure}" if check.failure else f"[+] {check.name}: ok"
         for check in checks
-        if verbose or check.failure
+        if verbose or check.fails_probe
     ]
     if failed:
         lines.append(f"{name} failed")

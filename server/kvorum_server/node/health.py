@@ -1,16 +1,60 @@
 """The readiness checks that a node reports to probes and load balancers."""
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from kvorum_server.http.probes import Check
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.placement.catalog import CatalogMachine
+from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 FAILOVERS = 2
 """A node without a leader stays ready for this many maximum election timeouts, so that a normal
 failover does not remove it from a load balancer.
 """
+
+CAUGHT_UP_SECONDS = 2.0
+"""A replica has caught up when it is at most this far behind its leader."""
+
+BEHIND_SECONDS = 60.0
+"""A replica that has caught up may lag for this long before it fails readiness, so that a burst of
+writes does not remove its node from a load balancer.
+"""
+
+LEADERLESS_SECONDS = 60.0
+"""How long a replica that has not caught up may wait for a leader before readiness ignores it."""
+
+
+class CatchUp:
+    """Tracks which replicas of a node are too far behind their leaders for the node to be ready.
+
+    A replica is behind until its lag is at most `lag_seconds_max` for the first time.
+    """
+
+    def __init__(self, lag_seconds_max: float) -> None:
+        self._lag_ms_max = int(lag_seconds_max * 1000)
+        self._caught_up_at: dict[GroupId, float] = {}
+        self._contact_at: dict[GroupId, float] = {}
+        """For each replica that is behind, the time of its last contact with a leader."""
+        self.behind: set[GroupId] = set()
+
+    def update(self, replicas: Mapping[GroupId, Replica], now: float) -> None:
+        """Recompute ``behind`` at the monotonic time `now`. Forget groups not in `replicas`."""
+        caught_up_at, contact_at = {}, {}
+        for group, replica in replicas.items():
+            has_contact = replica.consensus.has_leader_contact
+            previous = self._caught_up_at.get(group)
+            if has_contact and replica.consensus.is_caught_up(self._lag_ms_max):
+                caught_up_at[group] = now
+            elif previous is not None and not has_contact:
+                caught_up_at[group] = now  # time without a leader does not count as lag
+            elif previous is not None and now - previous <= BEHIND_SECONDS:
+                caught_up_at[group] = previous
+            else:
+                contact_at[group] = now if has_contact else self._contact_at.get(group, now)
+        self._caught_up_at, self._contact_at = caught_up_at, contact_at
+        # One partition without a quorum must not keep a restarted node out of service.
+        self.behind = {group for group, at in contact_at.items() if now - at <= LEADERLESS_SECONDS}
 
 
 class Health:
@@ -27,19 +71,29 @@ class Health:
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
         self._led_at: float | None = None
         self._is_led = False
+        # Long election timeouts imply rare heartbeats, which report the lag of an idle replica.
+        self._catch_up = CatchUp(max(CAUGHT_UP_SECONDS, self._grace_seconds))
+        self._has_served = False
+        """Whether this node has been ready with at least one partition since it started."""
         self.is_stopping = False
         """Set when a shutdown begins, which is before the replicas learn of it."""
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
         """Cache of the groups placed on this node, with the catalog and index it was built from."""
 
     def update(self, now: float) -> bool:
-        """Record whether this node is in contact with a leader at time `now`. Return whether all
-        readiness checks pass.
+        """Record this node's contact with leaders and its replication lag at time `now`. Return
+        whether the node is ready.
         """
         if self._has_leader():
             self._led_at = now
         self._is_led = self._led_at is not None and now - self._led_at <= self._grace_seconds
-        return not any(check.failure for check in self.checks())
+        # A node that was isolated may have missed writes, so it must catch up again.
+        required = self._required() if self._is_led else set()
+        replicas = self._manager.replicas
+        self._catch_up.update({group: replicas[group] for group in required & replicas.keys()}, now)
+        is_ready = not any(check.fails_probe for check in self.checks())
+        self._has_served |= is_ready and bool(required - {CATALOG_GROUP})
+        return is_ready
 
     def _has_leader(self) -> bool:
         """Return whether any partition replica on this node is in contact with a leader. If the
@@ -59,9 +113,11 @@ class Health:
         return (
             Check("member", self._membership_failure()),
             Check("leader", "" if self._is_led else "no contact with a leader; is there a quorum?"),
+            # A node with a full disk must stay reachable, so that clients can delete keys.
             Check(
                 "disk",
                 "writes are refused until disk space is freed" if self._manager.disk_full else "",
+                required=False,
             ),
             Check("state", ", ".join(self._incomplete())),
             Check("running", "the node is shutting down" if is_stopping else ""),
@@ -82,17 +138,29 @@ class Health:
 
     def _incomplete(self) -> Iterator[str]:
         """Yield a readiness failure message for each Raft group that is assigned to this node but
-        whose data the node has not received yet.
+        whose data is missing or outdated.
         """
         replicas = self._manager.replicas
-        missing = self._wanted().difference(replicas)
-        missing.update(
+        missing = {
             group
-            for group, replica in replicas.items()
-            if replica.consensus.rebuilding or replica.applied[0] == 0
-        )
+            for group in self._required()
+            if group not in replicas or replicas[group].applied[0] == 0
+        }
+        missing.update(group for group, replica in replicas.items() if replica.consensus.rebuilding)
         for group in sorted(missing):
             yield f"group {group} has not received its data yet"
+        # Leaders stop replicating to a full disk, so its replicas cannot catch up.
+        if not self._manager.disk_full:
+            for group in sorted(self._catch_up.behind - missing):
+                yield f"group {group} has not caught up with its leader yet"
+
+    def _required(self) -> set[GroupId]:
+        """Return the Raft groups whose data this node must have to be ready."""
+        replicas = self._manager.replicas
+        if not self._has_served:
+            return self._wanted() | replicas.keys()
+        # Rebalancing can move partitions to all nodes concurrently. They must stay ready meanwhile.
+        return {group for group, replica in replicas.items() if replica.consensus.is_voter()}
 
     def _wanted(self) -> set[GroupId]:
         catalog = self._manager.directory.catalog

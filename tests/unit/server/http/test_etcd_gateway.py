@@ -78,6 +78,18 @@ async def test_health_fails_without_a_leader(tmp_path):
         assert (await post(http, "kv/put", PUT))[0] == 503
 
 
+async def test_node_with_full_disk_is_ready_and_reports_the_disk(tmp_path):
+    async with gateway(tmp_path, disk_reserve_bytes=1 << 60) as (_, http):
+
+        async def is_ready_and_full():
+            text = await (await http.get("/readyz?verbose")).text()
+            return "[-] disk:" in text and text.endswith("readyz passed\n")
+
+        await eventually(is_ready_and_full, "the node is ready although its disk is full")
+        assert await (await http.get("/health")).json() == {"health": "true", "reason": ""}
+        assert 'kvorum_check{check="disk"} 0.0' in await (await http.get("/metrics")).text()
+
+
 async def test_largest_value_is_stored_and_a_larger_body_is_rejected(tmp_path):
     async with gateway(tmp_path) as (served, http):
         size = served.node.config.value_bytes_max - 16
