@@ -5,7 +5,7 @@ never a valid revision.
 """
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias, TypeVar, Union
@@ -591,6 +591,7 @@ class GroupStatus:
     sessions: int
     leases: int
     lag: int
+    """The received, committed entries that are not applied yet. See also `NodeStatus.lags`."""
     rebuilding: bool = False
     """The replica lost its state and is restoring it from the leader's snapshot."""
     comparison: str = ""
@@ -760,6 +761,30 @@ class NodeStatus:
     """The number of users with the capability `users`."""
     etcd_tag: str | None = None
     """The node's option `etcd_tag`, or None if its release does not serve etcd's API."""
+
+    def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
+        """Return the number of committed log entries that this node has not applied, by group.
+
+        `GroupStatus.lag` counts only the entries that the node has received, so it can be 0 for a
+        node that is far behind. This method also counts the entries that only the leader reports.
+
+        Args:
+            nodes: The statuses of the cluster's nodes, such as `ClusterStatus.nodes`.
+
+        Returns:
+            The lag for each group in which this node is not the leader.
+        """
+        followed = {one.group: one for one in self.groups if one.role != "leader"}
+        lags = {group: one.lag for group, one in followed.items()}
+        for leader in (one for node in nodes for one in node.groups if one.role == "leader"):
+            own = followed.get(leader.group)
+            for replica in leader.replicas:
+                if own is not None and replica.identity == self.identity:
+                    # Either number can be too low: a new leader starts with `matched` at 0, and
+                    # this node's status can be older than the leader's.
+                    missing = leader.commit - max(replica.matched, own.commit)
+                    lags[own.group] = max(lags[own.group], own.lag + missing)
+        return lags
 
 
 @dataclass(frozen=True, slots=True)

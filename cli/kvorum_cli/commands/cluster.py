@@ -121,8 +121,7 @@ def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) ->
             problem = f"belongs to another cluster, {answer.cluster_id.hex()}"
             views[endpoint] = NodeView(answer.name, endpoint, None, problem)
         elif isinstance(answer, NodeStatus):
-            address = endpoint
-            views.setdefault(answer.identity, NodeView(answer.name, address, answer))
+            views.setdefault(answer.identity, NodeView(answer.name, endpoint, answer, "", statuses))
         else:
             views[endpoint] = NodeView(names.get(endpoint, ""), endpoint, None, _reason(answer))
     return sorted(views.values(), key=lambda view: (view.name == "", view.name, view.address))

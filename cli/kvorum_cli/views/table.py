@@ -47,6 +47,8 @@ class NodeView:
     address: str
     status: NodeStatus | None = None
     problem: str = ""
+    cluster: Sequence[NodeStatus] = ()
+    """The statuses of all nodes, from which this node's lag is computed."""
 
     @property
     def state(self) -> str:
@@ -57,7 +59,7 @@ class NodeView:
             return "; ".join(self.status.alarms)
         if not self.status.groups or any(not group.leader for group in self.status.groups):
             return "no leader"
-        if any(group.lag > CATCHING_UP_LAG for group in self.status.groups):
+        if any(lag > CATCHING_UP_LAG for lag in self.status.lags(self.cluster).values()):
             return "catching up"
         return HEALTHY
 
@@ -69,6 +71,14 @@ class NodeView:
         if self.status is None:
             return ()
         return tuple(group for group in self.status.groups if group.group != CATALOG_GROUP)
+
+    @property
+    def lag(self) -> int | None:
+        """The most committed log entries that the node has yet to apply in any partition, or None
+        if it follows no partition.
+        """
+        lags = {} if self.status is None else self.status.lags(self.cluster)
+        return max((lag for group, lag in lags.items() if group != CATALOG_GROUP), default=None)
 
     @property
     def role(self) -> str:
@@ -127,7 +137,6 @@ def headline(status: NodeStatus, *places: str) -> str:
 def node_row(view: NodeView) -> tuple[str, ...]:
     """Return the table cells for a node."""
     groups = view.groups
-    lags = [group.lag for group in groups if group.role != "leader"]
     return (
         view.name or "-",
         view.address,
@@ -135,7 +144,7 @@ def node_row(view: NodeView) -> tuple[str, ...]:
         str(view.term) if groups else "-",
         str(sum(group.commit for group in groups)) if groups else "-",
         str(sum(group.applied for group in groups)) if groups else "-",
-        str(max(lags)) if lags else "-",
+        "-" if view.lag is None else str(view.lag),
         human_size(view.status.disk_bytes) if view.status else "-",
         view.state,
     )
@@ -180,15 +189,14 @@ def member_views(membership: Membership, status: ClusterStatus) -> list[MemberVi
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     views = []
     for member in membership.members:
-        view = NodeView(member.name, member.address, nodes.get(member.identity))
-        lags = [group.lag for group in view.groups if group.role != "leader"]
+        view = NodeView(member.name, member.address, nodes.get(member.identity), "", status.nodes)
         views.append(
             MemberView(
                 member.name,
                 member.address,
                 "learner" if member.learner else "voter",
                 "leaving" if member.leaving else "draining" if member.draining else view.state,
-                max(lags, default=None),
+                view.lag,
                 f"{member.identity:016x}",
                 member.supported_level,
                 zone=member.zone,

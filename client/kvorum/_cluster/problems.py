@@ -50,7 +50,7 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
     found = [
         *_of_members(cluster, can_replace),
         *_of_groups(cluster, can_replace),
-        *(problem for node in cluster.nodes for problem in _of_node(node)),
+        *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
         *_of_connections(cluster.nodes),
         *_of_zones(cluster),
         *_of_versions(cluster.nodes),
@@ -178,7 +178,7 @@ def _responding(names: Sequence[str]) -> str:
     return f"only {_listed(names)} respond{'s' * (len(names) == 1)}" if names else "none responds"
 
 
-def _of_node(node: NodeStatus) -> Iterator[Problem]:
+def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     for alarm in node.alarms:
         severity: Severity = "warning" if alarm.startswith("disk full") else "critical"
         yield Problem(severity, f"{node.name}: {alarm}", "")
@@ -195,10 +195,9 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
             f"{node.name} stalled for {node.loop_lag_ms:,.0f} ms; other nodes may consider it dead",
             "give it more CPU or memory",
         )
-    behind = [one for one in node.groups if one.role != "leader" and one.lag > LAG_MAX]
+    behind = {group: lag for group, lag in node.lags(nodes).items() if lag > LAG_MAX}
     if behind:
-        entries = max(one.lag for one in behind)
-        groups = [one.group for one in behind]
+        entries, groups = max(behind.values()), list(behind)
         yield Problem(
             "warning",
             f"{node.name} is {entries:,} entries behind in {_partitions(groups)}",

@@ -66,7 +66,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     members = {member.identity: member for node in status.nodes for member in node.members}
     without_quorum = groups_without_quorum(status)
     nodes = [
-        _node(member, answering.get(identity), without_quorum)
+        _node(member, answering.get(identity), status, without_quorum)
         for identity, member in members.items()
         if not member.expected
     ]
@@ -101,11 +101,14 @@ def _state(node: NodeStatus, without_quorum: set[int]) -> str:
     return "up" if all(one.leader for one in node.groups) else "no leader"
 
 
-def _node(member: PeerStatus, node: NodeStatus | None, without_quorum: set[int]) -> Json:
+def _node(
+    member: PeerStatus, node: NodeStatus | None, status: ClusterStatus, without_quorum: set[int]
+) -> Json:
     known: Json = {"name": member.name, "address": member.address, "zone": member.zone}
     if node is None:
         return {**known, "answers": False, "state": "not responding"}
     groups = [one for one in node.groups if one.group != CATALOG_GROUP]
+    lags = node.lags(status.nodes)
     return {
         **known,
         "answers": True,
@@ -113,7 +116,7 @@ def _node(member: PeerStatus, node: NodeStatus | None, without_quorum: set[int])
         "version": node.version,
         "leads": sum(one.role == "leader" for one in groups),
         "holds": len(groups),
-        "lag_entries": max((one.lag for one in groups), default=0),
+        "lag_entries": max((lags.get(one.group, 0) for one in groups), default=0),
         "uptime_seconds": node.uptime_seconds,
         "disk_bytes": node.disk_bytes,
         "disk_free_bytes": node.disk_free_bytes,

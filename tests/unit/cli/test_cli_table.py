@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvorum import GroupStatus, NodeStatus, Partition
+from kvorum import GroupStatus, NodeStatus, Partition, ReplicaStatus
 from kvorum_cli.commands.cluster import json_status
 from kvorum_cli.views.table import (
     NodeView,
@@ -62,6 +62,22 @@ def test_with_several_groups_a_node_shows_sums_and_maxima() -> None:
     second = replace(DATA, group=2, role="follower", term=5, commit=2, applied=1, lag=1)
     row = node_row(view(CATALOG, DATA, second))
     assert row[2:7] == ("leads 1 of 2", "5", "20", "19", "1")
+
+
+@pytest.mark.parametrize(
+    ("matched", "commit", "lag", "state"),
+    [(18, 18, "4983", "catching up"), (0, 4990, "11", "healthy"), (5000, 18, "1", "healthy")],
+    ids=["entries not received", "new leader", "older status of the follower"],
+)
+def test_lag_counts_entries_that_only_the_leader_has(
+    matched: int, commit: int, lag: str, state: str
+) -> None:
+    replicas = (ReplicaStatus(1, 1, "voter", 5000), ReplicaStatus(2, 2, "voter", matched))
+    leader = replace(NODE, groups=(replace(DATA, commit=5000, replicas=replicas),))
+    behind = replace(DATA, role="follower", commit=commit, applied=commit - 1, lag=1)
+    follower = replace(NODE, identity=2, groups=(behind,))
+    row = node_row(NodeView("n2", "127.0.0.1:7401", follower, cluster=(leader, follower)))
+    assert (row[6], row[8]) == (lag, state)
 
 
 def test_unreachable_node_shows_reason() -> None:

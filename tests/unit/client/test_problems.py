@@ -40,6 +40,15 @@ def test_a_healthy_cluster_has_no_problems() -> None:
     assert messages_of(node(1), node(2), node(3)) == []
 
 
+def test_follower_that_has_not_received_entries_is_reported_as_behind() -> None:
+    leader = node(1, groups=(group(0, "leader"), replace(group(1, "leader"), commit=5009)))
+    follower = node(2, groups=(group(0, "follower"), replace(group(1, "follower"), commit=5009)))
+    assert node(3).lags([leader, follower]) == {0: 0, 1: 5000}
+    assert messages_of(leader, follower, node(3)) == [
+        "warning: n3 is 5,000 entries behind in partition 1"
+    ]
+
+
 def test_one_dead_node_warns_of_lost_fault_tolerance() -> None:
     dead = (("h3:7400", "the node at h3:7400 gave no status: connection refused"),)
     assert messages_of(node(1), node(2), unreachable=dead) == [
