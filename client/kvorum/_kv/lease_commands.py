@@ -110,8 +110,9 @@ class LeaseMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of keys that were deleted immediately. If the lease has thousands of keys,
-            the rest are deleted shortly afterwards.
+            The number of keys that were deleted immediately. The rest are deleted shortly
+            afterwards: keys that a transaction or a backup has locked, and those of a lease with
+            thousands of keys.
 
         Raises:
             LeaseNotFound: No partition has the lease.
