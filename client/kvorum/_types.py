@@ -612,7 +612,9 @@ class GroupStatus:
     transactions: int = 0
     """The number of undecided transactions that hold locks in this group."""
     backup_at: float = 0.0
-    """The Unix time of the group's last backup from this node; 0 if there was none."""
+    """The Unix time of the group's last backup; 0 if there was none. Below feature level 5, a node
+    knows only the backups that it served.
+    """
 
 
 @dataclass(frozen=True, slots=True)

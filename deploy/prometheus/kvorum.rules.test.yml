@@ -1,152 +1,315 @@
 # promtool test rules kvorum.rules.test.yml
 #
-# Each alert must fire for its failure, and none may fire in a healthy cluster.
+# Each alert fires for its failure and keeps firing. kvorum.rules.healthy.test.yml tests the opposite.
+#
+# The query `for_three_hours` lists all alerts that fired in the three hours before eval_time. The
+# value is 1 if the alert fired without interruption. The query `now` lists the firing alerts.
 
 rule_files: [kvorum.rules.yml]
-evaluation_interval: 15s
+evaluation_interval: 2m
+group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load]
 
 tests:
-  - name: healthy cluster
+  - name: one node of three is down
     interval: 1m
     input_series:
-      - {series: 'up{job="kvorum", instance="n1"}', values: "1x420"}
-      - {series: 'kvorum_check{job="kvorum", instance="n1", check="disk"}', values: "1x420"}
-      - {series: 'kvorum_check{job="kvorum", instance="n1", check="leader"}', values: "1x420"}
-      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x420"}
-      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="1"}', values: "1x420"}
-      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x420"}
-      - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="1"}', values: "1x360 2 3 4x60"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90000000000-1000000x420"}
-      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.01"}', values: "0+600x420"}
-      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="+Inf"}', values: "0+600x420"}
-      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n2"}', values: "0 5000 0 9000 0x416"}
-      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "0x420"}
-      - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n1"}', values: "0x300 1x120"}
-      - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "3 0 2 1 0 4 0x414"}
-      - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.01x100 0.4 0.01x319"}
-      - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0x300 100x120"}
-      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "31536000x420"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x240"}
+      - {series: 'up{job="kvorum", instance="n3"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "2x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="2"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n3", group="1"}', values: "1x4 stale _x209 1x20"}
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="1"}', values: "1x4 0x209 1x20"}
+      # The leader of this partition changes.
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="2"}', values: "1x4 0x95 stale"}
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n2", group="2"}', values: "_x102 0x112 1x20"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n3"}', values: "0x4 0+1000x209 0x20"}
     promql_expr_test:
-      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[7h])', eval_time: 7h, exp_samples: []}
-
-  - name: one node of three is killed
-    interval: 15s
-    input_series:
-      - {series: 'up{job="kvorum", instance="n1"}', values: "1x60"}
-      - {series: 'up{job="kvorum", instance="n3"}', values: "1x4 0x56"}
-      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x60"}
-      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n3", group="1"}', values: "1x4 stale"}
-      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="1"}', values: "1x4 0x56"}
-      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "1x4 0x56"}
-      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n3"}', values: "0x4 0+1000x56"}
-    promql_expr_test:
-      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: []}
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 10m
+      - expr: &for_three_hours 'max without (alertstate) (count_over_time(ALERTS{alertstate="firing"}[3h])) >= bool 90'
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumNodeDown", alertstate="firing", severity="warning", job="kvorum", instance="n3"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumNoSpareNode", alertstate="firing", severity="warning", job="kvorum", group="1"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n3"}', value: 1}
+          - {labels: '{alertname="KvorumNoSpareNode", severity="warning", job="kvorum"}', value: 1}
+      - {expr: &now 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - {expr: *now, eval_time: 3h40m, exp_samples: []}
 
-  - name: quorum loss, then loss of all replicas of another partition
-    interval: 15s
-    input_series:
-      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x4 0x56"}
-      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n2", group="2"}', values: "1x4 stale"}
-      - {series: 'kvorum_check{job="kvorum", instance="n1", check="leader"}', values: "1x4 0x56"}
-    promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 10m
-        exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumNoLeader", alertstate="firing", severity="critical", job="kvorum", group="1"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumNoLeader", alertstate="firing", severity="critical", job="kvorum", group="2"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumNodeNotReady", alertstate="firing", severity="warning", job="kvorum", instance="n1", check="leader"}', value: 1}
-
-  - name: broken link between two of three nodes, with frequent elections
+  - name: all nodes of one cluster are down while another cluster with the same node names is healthy
     interval: 1m
     input_series:
-      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "0x60"}
-      - {series: 'kvorum_peer_connected{job="kvorum", instance="n2", peer="n3"}', values: "1x60"}
-      - {series: 'kvorum_group_term{job="kvorum", instance="n2", group="1"}', values: "1x10 2x10 3x10 4x10 5x10 6x10"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x4 0x209 1x20"}
+      - {series: 'up{job="kvorum", instance="n2"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "2x4 stale _x209 2x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x4 stale _x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x4 stale _x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="2"}', values: "1x4 stale _x209 1x20"}
+      - {series: 'up{job="kvorum-other", instance="n1"}', values: "1x240"}
+      - {series: 'kvorum_partitions{job="kvorum-other", instance="n1"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum-other", instance="n1", group="0"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum-other", instance="n1", group="1"}', values: "1x240"}
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 58m
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumPeersCutOff", alertstate="firing", severity="warning", job="kvorum", peer="n3"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumLeaderKeepsChanging", alertstate="firing", severity="warning", job="kvorum", group="1"}', value: 1}
+          - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n2"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
-  - name: filling, full and slow disks
+  - name: Prometheus starts during a total outage
     interval: 1m
     input_series:
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "20000000000-20000000x400"}
-      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "100000000x400"}
-      - {series: 'kvorum_check{job="kvorum", instance="n2", check="disk"}', values: "0x400"}
-      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+90x400"}
-      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.25"}', values: "0+100x400"}
-      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="+Inf"}', values: "0+100x400"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "0x240"}
+      - {series: 'up{job="postgres", instance="db"}', values: "0x240"}
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 6h
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumDiskFilling", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumDiskFilling", alertstate="firing", severity="warning", job="kvorum", instance="n2"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumDiskFull", alertstate="firing", severity="critical", job="kvorum", instance="n2", check="disk"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumSlowSyncs", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n1"}', value: 1}
 
-  - name: lagging and diverged replicas, repeated snapshots, and transactions in doubt
+  - name: all groups lose their quorum
     interval: 1m
     input_series:
-      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x60"}
-      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n2"}', values: "2000+100x60"}
-      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "1x60"}
-      - {series: 'kvorum_group_term{job="kvorum", instance="n2", group="1"}', values: "1x60"}
-      - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n2"}', values: "0+0.1x60"}
-      - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "2x60"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x240"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "3x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="2"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="3"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_check{job="kvorum", instance="n1", check="leader"}', values: "1x4 0x209 1x20"}
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 1h
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumReplicaFallsBehind", alertstate="firing", severity="warning", job="kvorum", instance="n1", group="1", peer="n2"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumReplicasDiffer", alertstate="firing", severity="critical", job="kvorum", group="1"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumSnapshotsAgainAndAgain", alertstate="firing", severity="warning", job="kvorum", instance="n2"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumTransactionsInDoubt", alertstate="firing", severity="warning", job="kvorum", instance="n1", group="1"}', value: 1}
+          - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumNodeNotReady", severity="warning", job="kvorum", instance="n1", check="leader"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
-  - name: overloaded node
+  - name: no monitored node holds one of the partitions
     interval: 1m
     input_series:
-      - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.6x60"}
-      - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0+600x60"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x240"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "2x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x240"}
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 1h
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumStandsStill", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumBusy", alertstate="firing", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
 
-  - name: certificates that expire in twenty days and in two days
+  - name: all replicas of a partition are down in a cluster of release 0.2
     interval: 1m
     input_series:
-      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="ca"}', values: "1728000x120"}
-      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n2", certificate="node"}', values: "172800x120"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x240"}
+      - {series: 'up{job="kvorum", instance="n2"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x240"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n2", group="2"}', values: "1x4 stale _x209 1x20"}
     promql_expr_test:
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 2h
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n1", certificate="ca"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n2", certificate="node"}', value: 1}
-          - {labels: 'ALERTS{alertname="KvorumCertificateExpiresNow", alertstate="firing", severity="critical", job="kvorum", instance="n2", certificate="node"}', value: 1}
+          - {labels: '{alertname="KvorumNoLeader", severity="critical", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n2"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
-  - name: a 24-hour certificate that is not renewed
+  - name: a link between two of three nodes is broken
     interval: 1m
     input_series:
-      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x1440"}
-      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x1440"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n2", peer="n3"}', values: "1x240"}
+      - {series: 'kvorum_peer_connected{job="kvorum-other", instance="n1", peer="n2"}', values: "0x240"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x240"}
     promql_expr_test:
-      - {expr: 'count_over_time(ALERTS[17h])', eval_time: 17h, exp_samples: []}
-      - expr: ALERTS{alertstate="firing"}
-        eval_time: 20h
+      - expr: *for_three_hours
+        eval_time: 3h30m
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumCertificateExpires", alertstate="firing", severity="warning", job="kvorum", instance="n1", certificate="node"}', value: 1}
-      - expr: ALERTS{severity="critical"}
-        eval_time: 22h
+          - {labels: '{alertname="KvorumPeersCutOff", severity="warning", job="kvorum", peer="n3"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
+  - name: an election every five minutes, without restarts and with a crash loop
+    interval: 5m
+    input_series:
+      - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="1"}', values: "1+1x60"}
+      - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="2"}', values: "1+1x60"}
+      - {series: 'kvorum_group_term{job="kvorum-other", instance="n1", group="1"}', values: "1+1x60"}
+      - {series: 'process_start_time_seconds{job="kvorum-other", instance="n2"}', values: "0+300x60"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 4h
         exp_samples:
-          - {labels: 'ALERTS{alertname="KvorumCertificateExpiresNow", alertstate="firing", severity="critical", job="kvorum", instance="n1", certificate="node"}', value: 1}
+          - {labels: '{alertname="KvorumLeaderKeepsChanging", severity="warning", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumLeaderKeepsChanging", severity="warning", job="kvorum-other"}', value: 1}
+
+  - name: a disk loses 2 GB per hour under a sawtooth, and is then enlarged
+    interval: 5m
+    input_series:
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "50e9-0.5e9x11 48e9-0.5e9x11 46e9-0.5e9x11 44e9-0.5e9x11 42e9-0.5e9x11 40e9-0.5e9x11 38e9-0.5e9x11 36e9-0.5e9x11 34e9-0.5e9x11 32e9-0.5e9x11 30e9-0.5e9x11 200e9x10"}
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "500e9-0.2e9x140"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 10h54m
+        exp_samples:
+          - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
+      - {expr: *now, eval_time: 11h6m, exp_samples: []}
+
+  - name: a disk fills within three hours and stays full
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90e9-0.5e9x179 0.1e9x120"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 4h40m
+        exp_samples:
+          - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
+      - {expr: *now, eval_time: 30m, exp_samples: []}
+
+  - name: full and slow disks
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "0.1e9x214 50e9x20"}
+      - {series: 'kvorum_check{job="kvorum", instance="n2", check="disk"}', values: "1x4 0x209 1x20"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+90x214 19360+100x20"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.25"}', values: "0+100x235"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="+Inf"}', values: "0+100x235"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n2"}', value: 1}
+          - {labels: '{alertname="KvorumDiskFull", severity="critical", job="kvorum", instance="n2", check="disk"}', value: 1}
+          - {labels: '{alertname="KvorumSlowSyncs", severity="warning", job="kvorum", instance="n1"}', value: 1}
+      - {expr: *now, eval_time: 3h45m, exp_samples: []}
+
+  - name: a replica stays behind in two partitions, across a leader change
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "1x240"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n2", peer="n3"}', values: "1x240"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n3"}', values: "2000+100x99 stale"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n2", group="1", peer="n3"}', values: "_x102 12000-10x50 11500x61 0x20"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="2", peer="n3"}', values: "5000x60 0x180"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumReplicaFallsBehind", severity="warning", job="kvorum", peer="n3"}', value: 1}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
+  - name: replicas of two partitions differ, across a leader change
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "1x99 0x140"}
+      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="2"}', values: "1x99 0x140"}
+      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n2", group="1"}', values: "0x109 1x104 0x20"}
+      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n2", group="2"}', values: "0x109 1x104 0x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumReplicasDiffer", severity="critical", job="kvorum"}', value: 1}
+      - {expr: *now, eval_time: 3h52m, exp_samples: []}
+
+  - name: a node installs a snapshot every five minutes
+    interval: 5m
+    input_series:
+      - {series: 'kvorum_group_term{job="kvorum", instance="n2", group="1"}', values: "1x50"}
+      - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n2"}', values: "0+1x50"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumSnapshotsAgainAndAgain", severity="warning", job="kvorum", instance="n2"}', value: 1}
+
+  - name: a transaction stays in doubt in two partitions, and one node runs release 0.2
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0+60x214 0x20"}
+      - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="2"}', values: "0+60x214 0x20"}
+      - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n2", group="1"}', values: "0+60x214 0x20"}
+      - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n2", group="2"}', values: "0+60x214 0x20"}
+      - {series: 'kvorum_group_transactions{job="kvorum", instance="n3", group="1"}', values: "1x214 0x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumTransactionsInDoubt", severity="warning", job="kvorum"}', value: 1}
+      - {expr: *now, eval_time: 2m, exp_samples: []}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
+  - name: an overloaded node stalls in most scrapes
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.6x30 0.1 0.6x60 0.1 0.6x60 0.1 0.6x59 0.01x20"}
+      - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0+600x214 128400x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumStandsStill", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumBusy", severity="warning", job="kvorum", instance="n1"}', value: 1}
+      - {expr: *now, eval_time: 3h45m, exp_samples: []}
+
+  - name: certificates expire in twenty days and in two days, and are then renewed
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="ca"}', values: "1728000x250 31536000x9"}
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n2", certificate="node"}', values: "172800x250 31536000x9"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 4h6m
+        exp_samples:
+          - {labels: '{alertname="KvorumCertificateExpires", severity="warning", job="kvorum", instance="n1", certificate="ca"}', value: 1}
+          - {labels: '{alertname="KvorumCertificateExpires", severity="warning", job="kvorum", instance="n2", certificate="node"}', value: 1}
+          - {labels: '{alertname="KvorumCertificateExpiresNow", severity="critical", job="kvorum", instance="n2", certificate="node"}', value: 1}
+      - {expr: *now, eval_time: 4h15m, exp_samples: []}
+
+  - name: a certificate with a lifetime of 24 hours expires at 8h, which fails the scrape
+    interval: 5m
+    input_series:
+      - {series: 'up{job="kvorum", instance="n2"}', values: "1x120"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x95 0x24"}
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "28800x95 stale"}
+      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x95 stale"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 9h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumCertificateExpires", severity="warning", job="kvorum", instance="n1", certificate="node"}', value: 1}
+          - {labels: '{alertname="KvorumCertificateExpiresNow", severity="critical", job="kvorum", instance="n1", certificate="node"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n1"}', value: 0}
+      - {expr: *now, eval_time: 2h, exp_samples: []}
+
+  - name: the last backup of one partition is old, and the only node that knows it goes down
+    interval: 1m
+    input_series:
+      # The test starts at Unix time 0, so this backup is 36 hours old.
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "-129600x59 stale _x154 12900x20"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n2", group="1"}', values: "-500000x240"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n2", group="2"}', values: "1x240"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x59 0x154 1x20"}
+      - {series: 'up{job="kvorum", instance="n2"}', values: "1x240"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-other", instance="n1", group="1"}', values: "1x240"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumBackupTooOld", severity="warning", job="kvorum"}', value: 1}
+          - {labels: '{alertname="KvorumNodeDown", severity="warning", job="kvorum", instance="n1"}', value: 0}
+      - {expr: *now, eval_time: 3h36m, exp_samples: []}
+
+  - name: a cluster has no backup, and its only node restarts
+    interval: 5m
+    input_series:
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "0x199 stale 0x270 141600x5"}
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x199 0 1x280"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 39h10m
+        exp_samples:
+          - {labels: '{alertname="KvorumNoBackup", severity="warning", job="kvorum"}', value: 1}
+      - {expr: *now, eval_time: 35h55m, exp_samples: []}
+      - {expr: *now, eval_time: 39h25m, exp_samples: []}

@@ -1,6 +1,9 @@
 # Alerts for kvorum, and the recording rules that the alerts and the Grafana dashboard use. Scrape
 # each cluster as a separate job whose name starts with kvorum. The `manual` annotation names the
 # relevant section of the documentation.
+#
+# An alert about partitions fires once per cluster, because one failure usually affects many of them.
+# Each alert needs a test in kvorum.rules.test.yml and series in kvorum.rules.healthy.test.yml.
 
 groups:
   - name: kvorum.records
@@ -23,19 +26,54 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le)
           (rate(kvorum_turn_duration_seconds_bucket[5m])))
-      # Also 0 if all nodes that held the partition in the last hour are down.
+      # A group that no node reports any more counts as 0: for an hour, and then for as long as a
+      # node is down. The rule reads its own last result for that.
       - record: job_group:kvorum_group_has_leader:max
         expr: >-
           max by (job, group)
           (kvorum_group_has_leader or 0 * last_over_time(kvorum_group_has_leader[1h]))
+          or (0 * last_over_time(job_group:kvorum_group_has_leader:max[1h]) and on (job) up == 0)
+      # The groups are the partitions and the catalog. Nodes before 0.3.0 lack kvorum_partitions.
+      - record: job:kvorum_groups_without_leader:count
+        expr: >-
+          (max by (job) (kvorum_partitions) + 1
+          or count by (job) (job_group:kvorum_group_has_leader:max))
+          - sum by (job) (job_group:kvorum_group_has_leader:max)
       - record: job_group:kvorum_group_spare_voters:min
         expr: min by (job, group) (kvorum_group_spare_voters)
+      # Without the instance, so that the series continues after a leader change.
+      - record: job_group_peer:kvorum_replication_lag_entries:max
+        expr: >-
+          max by (job, group, peer)
+          (kvorum_replication_lag_entries and on (job, instance, peer) kvorum_peer_connected == 1)
+      # Free space falls between compactions and then recovers. These two rules compare its peaks in
+      # consecutive periods, which removes that sawtooth.
+      - record: job_instance:kvorum_disk_free_bytes:loss2h
+        expr: >-
+          max_over_time(kvorum_disk_free_bytes[2h] offset 2h)
+          - max_over_time(kvorum_disk_free_bytes[2h])
+      - record: job_instance:kvorum_disk_free_bytes:loss20m
+        expr: >-
+          max_over_time(kvorum_disk_free_bytes[20m] offset 20m)
+          - max_over_time(kvorum_disk_free_bytes[20m])
+      # Keeps its last result while a node is down, because below feature level 5 only the node that
+      # served a backup knows its time.
+      - record: job_group:kvorum_group_backup_timestamp_seconds:max
+        expr: >-
+          max by (job, group) (kvorum_group_backup_timestamp_seconds
+          or (last_over_time(job_group:kvorum_group_backup_timestamp_seconds:max[1h])
+          and on (job) up == 0))
+      # Unknown while a node runs a release before 0.3.0, which does not export its backups.
+      - record: job:kvorum_group_backup_timestamp_seconds:min
+        expr: >-
+          min by (job) (job_group:kvorum_group_backup_timestamp_seconds:max)
+          unless on (job) last_over_time(kvorum_node_info{version=~"0[.][12][.].*"}[1h])
 
   - name: kvorum.availability
     rules:
       - alert: KvorumNodeDown
         expr: up{job=~"kvorum.*"} == 0
-        for: 1m
+        for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is down"
@@ -55,22 +93,27 @@ groups:
             /readyz on {{ $labels.instance }} for the reason.
           manual: docs/operate/monitoring.md#health-checks
       - alert: KvorumNoLeader
-        expr: job_group:kvorum_group_has_leader:max == 0
+        # The second condition covers a Prometheus that has not seen the cluster running.
+        expr: >-
+          job:kvorum_groups_without_leader:count > 0
+          or max by (job) (up{job=~"kvorum.*"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "Partition {{ $labels.group }} of {{ $labels.job }} has no leader"
+          summary: >-
+            {{ if $value }}Groups without a leader in {{ $labels.job }}: {{ $value }}{{ else }}No
+            node of {{ $labels.job }} responds{{ end }}
           description: >-
-            The partition accepts no writes because most of its nodes are down or disconnected.
-            Restart or reconnect them. Only if they are permanently lost, recover from a survivor or
-            restore a backup.
+            A group (a partition or the catalog) accepts no writes if most of its nodes are down or
+            disconnected. 'kvorum cluster status' shows which ones. Restart or reconnect them. Only
+            if they are permanently lost, recover from a survivor or restore a backup.
           manual: docs/operate/troubleshooting.md#no-leader
       - alert: KvorumNoSpareNode
-        expr: job_group:kvorum_group_spare_voters:min < 1
-        for: 5m
+        expr: count by (job) (max_over_time(job_group:kvorum_group_spare_voters:min[5m]) < 1)
+        for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "One more failure stops writes to partition {{ $labels.group }} of {{ $labels.job }}"
+          summary: "One more failure stops writes to {{ $value }} of the groups of {{ $labels.job }}"
           description: >-
             Only as many voters are connected as a quorum requires. Restart or replace the missing
             node. This alert always fires in a cluster of one or two nodes.
@@ -88,25 +131,39 @@ groups:
             Leaders may change, and another failure may break the quorum.
           manual: docs/operate/troubleshooting.md#a-node-is-unreachable
       - alert: KvorumLeaderKeepsChanging
-        expr: max by (job, group) (changes(kvorum_group_term[1h])) > 4
+        # A restart explains two elections: the node hands over its leadership and gets it back. Only
+        # two restarts per node are excused, so that a crash loop raises the alert.
+        expr: >-
+          max by (job) (changes(kvorum_group_term[1h]))
+          - (2 * sum by (job) (clamp_max(changes(process_start_time_seconds{job=~"kvorum.*"}[1h]), 2))
+          or 0 * count by (job) (kvorum_group_term))
+          > 4
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Partition {{ $labels.group }} of {{ $labels.job }} had {{ $value }} elections in an hour"
+          summary: "A partition of {{ $labels.job }} had {{ $value }} unplanned elections in an hour"
           description: >-
             Writes pause during each election. Common causes are slow disks, stalled nodes and
             packet loss. Check the sync duration, event loop lag and round-trip time.
           manual: docs/operate/troubleshooting.md#frequent-leader-changes
 
       - alert: KvorumCertificateExpires
-        # A short-lived certificate raises an alert only if its automatic renewal is overdue.
+        # A short-lived certificate raises an alert only if its automatic renewal is overdue. An
+        # expired certificate fails the scrape, so a firing alert continues while the node is down.
         expr: |
           kvorum_certificate_expiry_timestamp_seconds - time() < 30 * 86400
           unless (kvorum_certificate_lifetime_seconds < 8 * 86400)
             < 4 * (kvorum_certificate_expiry_timestamp_seconds - time())
+          or 0 * max without (alertname, alertstate, severity)
+            (ALERTS{alertname="KvorumCertificateExpires", alertstate="firing"})
+            and on (job, instance) up == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            A certificate of {{ $labels.instance }} ({{ $labels.certificate }})
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}may have
+            expired{{ end }}
           description: >-
             After it expires, clients and peers cannot connect to the node. Install a new
             certificate; no restart is needed. All nodes and clients must trust a new CA before you
@@ -117,9 +174,15 @@ groups:
           kvorum_certificate_expiry_timestamp_seconds - time() < 3 * 86400
           unless (kvorum_certificate_lifetime_seconds < 8 * 86400)
             < 10 * (kvorum_certificate_expiry_timestamp_seconds - time())
+          or 0 * max without (alertname, alertstate, severity)
+            (ALERTS{alertname="KvorumCertificateExpiresNow", alertstate="firing"})
+            and on (job, instance) up == 0
         labels: {severity: critical}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ({{ $labels.certificate }}) expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            A certificate of {{ $labels.instance }} ({{ $labels.certificate }})
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}may have
+            expired{{ end }}
           description: >-
             Renew it now. After it expires, clients and peers cannot connect to the node, and writes
             stop unless the other nodes form a quorum.
@@ -138,9 +201,14 @@ groups:
             rejected. Free some space, or delete keys and run 'kvorum compact'.
           manual: docs/operate/troubleshooting.md#the-disk-is-full
       - alert: KvorumDiskFilling
+        # Extrapolates only a lasting loss: that of several hours to a day, and that of an hour to
+        # two hours. A single import or backup is not a trend.
         expr: >-
           kvorum_disk_free_bytes < 2 ^ 30
-          or predict_linear(kvorum_disk_free_bytes[6h], 86400) < 2 ^ 28
+          or min_over_time(kvorum_disk_free_bytes[2h])
+          - 12 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss2h[4h]) > 0) < 2 ^ 28
+          or min_over_time(kvorum_disk_free_bytes[20m])
+          - 6 * (min_over_time(job_instance:kvorum_disk_free_bytes:loss20m[40m]) > 0) < 2 ^ 28
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -160,26 +228,51 @@ groups:
             timeout cause leader changes.
           manual: docs/operate/monitoring.md#latency
 
+  - name: kvorum.backups
+    rules:
+      - alert: KvorumBackupTooOld
+        # For nightly backups: one was missed, and its retries have failed too.
+        expr: time() - (job:kvorum_group_backup_timestamp_seconds:min != 0) > 36 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
+          description: >-
+            A restore would lose all writes since then. Check the backup job, for example with
+            'journalctl -u kvorum-backup', and run 'kvorum backup save FILE'.
+          manual: docs/operate/monitoring.md#backups
+      - alert: KvorumNoBackup
+        # A new or restored cluster gets the time for its first nightly backup.
+        expr: job:kvorum_group_backup_timestamp_seconds:min == 0
+        for: 36h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has never had a complete backup"
+          description: >-
+            Replication does not protect against deleted keys or the loss of all nodes. Schedule
+            'kvorum backup save FILE', or silence this alert if the data is disposable.
+          manual: docs/operate/deploy.md#nightly-backups
+
   - name: kvorum.replication
     rules:
       - alert: KvorumReplicaFallsBehind
         expr: >-
-          (min_over_time(kvorum_replication_lag_entries[10m]) > 1000
-          and delta(kvorum_replication_lag_entries[10m]) > 0)
-          and on (job, instance, peer) kvorum_peer_connected == 1
-        for: 5m
+          max by (job, peer)
+          (min_over_time(job_group_peer:kvorum_replication_lag_entries:max[5m])) > 1000
+        for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.peer }} lags by at least {{ $value }} entries in partition {{ $labels.group }}"
+          summary: "{{ $labels.peer }} of {{ $labels.job }} lags by at least {{ $value }} entries"
           description: >-
             The replica's disk, CPU or network cannot keep up with the writes. It does not
             contribute to the quorum, and its stale reads return old data.
           manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumReplicasDiffer
-        expr: max by (job, group) (kvorum_group_states_differ) == 1
+        # A new leader reports 0 until its first comparison, which is due within ten minutes.
+        expr: count by (job) (max by (job, group) (max_over_time(kvorum_group_states_differ[15m])) == 1)
         labels: {severity: critical}
         annotations:
-          summary: "Replicas of partition {{ $labels.group }} of {{ $labels.job }} hold different data"
+          summary: "Replicas hold different data in {{ $value }} of the groups of {{ $labels.job }}"
           description: >-
             The cause is disk corruption or a bug. A replica that differs from a quorum is rebuilt
             automatically. If no quorum agrees, you must intervene. 'kvorum verify' shows which
@@ -197,20 +290,21 @@ groups:
             also puts load on the leader's disk and network.
           manual: docs/operate/troubleshooting.md#a-replica-falls-behind
       - alert: KvorumTransactionsInDoubt
-        expr: min_over_time(kvorum_group_transactions[10m]) > 0
-        for: 5m
+        # Twice the default of transaction_ms_max, after which a transaction is aborted.
+        expr: max by (job) (kvorum_group_oldest_transaction_age_seconds) > 120
+        for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} transactions in partition {{ $labels.group }} remain in doubt on {{ $labels.instance }}"
+          summary: "A transaction in {{ $labels.job }} has been in doubt for {{ $value | humanizeDuration }}"
           description: >-
-            Their locks block other requests for the same keys. The partition that decides them has
-            no leader. 'kvorum transactions' lists them.
+            Its locks block other requests for the same keys. The partition that decides it has no
+            leader or is unreachable. 'kvorum transactions' lists such transactions.
           manual: docs/operate/monitoring.md#state-and-disk
 
   - name: kvorum.load
     rules:
       - alert: KvorumStandsStill
-        expr: kvorum_loop_lag_seconds > 0.25
+        expr: quantile_over_time(0.5, kvorum_loop_lag_seconds[5m]) > 0.25
         for: 5m
         labels: {severity: warning}
         annotations:

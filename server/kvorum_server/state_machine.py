@@ -66,6 +66,8 @@ class MachineStatus:
     leases: int
     transactions: int = 0
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
+    oldest_transaction_since: int | None = None
+    """The log time at which the oldest of those transactions acquired its locks."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,10 +25,14 @@ from tests.kit.cluster import eventually, free_ports
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.unit.project.test_docs import ROOT, anchors
 
-CONFIG, RULES, RULES_TEST = (
-    DEPLOY / "prometheus" / name
-    for name in ("prometheus.yml", "kvorum.rules.yml", "kvorum.rules.test.yml")
+CONFIG = DEPLOY / "prometheus/prometheus.yml"
+RULES = DEPLOY / "prometheus/kvorum.rules.yml"
+FIRING_TESTS = DEPLOY / "prometheus/kvorum.rules.test.yml"
+HEALTHY_TESTS = DEPLOY / "prometheus/kvorum.rules.healthy.test.yml"
+FOR_THREE_HOURS = (
+    'max without (alertstate) (count_over_time(ALERTS{alertstate="firing"}[3h])) >= bool 90'
 )
+EVER = 'count_over_time(ALERTS{alertstate="firing"}[1d])'
 OF_THE_MACHINE = ("KvorumDiskFilling", "KvorumSlowSyncs", "KvorumStandsStill")
 """Alerts that other load on the test machine's disk or CPUs can trigger."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
@@ -57,7 +61,7 @@ def dashboard_expressions() -> Iterator[str]:
 
 def names_in(expression: str) -> set[str]:
     """Return the metric names in `expression`."""
-    without_labels = re.sub(r"\{[^}]*\}|(?:by|on)\s*\([^)]*\)", "", expression)
+    without_labels = re.sub(r"\{[^}]*\}|(?:by|on|without)\s*\([^)]*\)", "", expression)
     return set(re.findall(r"\b(?:kvorum|process|python|job)_\w*(?::\w+)*", without_labels))
 
 
@@ -98,11 +102,59 @@ def test_promtool_accepts_rules_and_configuration() -> None:
     assert "SUCCESS" in run("promtool", "check", "config", "--syntax-only", CONFIG)
 
 
-def test_each_alert_fires_when_it_should() -> None:
-    fired = set(re.findall(r'alertname="(\w+)"', RULES_TEST.read_text()))
-    assert fired == {rule["alert"] for rule in rules() if "alert" in rule}
+def metrics_read_by(expression: str) -> set[str]:
+    """Return the node metrics that `expression` reads, directly or through recording rules."""
+    records = {rule["record"]: rule["expr"] for rule in rules() if "record" in rule}
+    found: set[str] = set()
+    pending = [expression]
+    while pending:
+        text = pending.pop()
+        names = names_in(text) | set(re.findall(r"\bup\b", text))
+        pending += [records[name] for name in names - found if name in records]
+        found |= names
+    return found - records.keys()
+
+
+def cases(file: Path) -> list[dict[str, Any]]:
+    """Return the test cases of a file for ``promtool test rules``."""
+    found: list[dict[str, Any]] = yaml.safe_load(file.read_text())["tests"]
+    return found
+
+
+def parse_series(text: str) -> tuple[str, dict[str, str]]:
+    """Return the metric name and the labels of a series in PromQL notation."""
+    return text.partition("{")[0], dict(re.findall(r'(\w+)="([^"]*)"', text))
+
+
+@pytest.mark.parametrize("alert", [rule["alert"] for rule in rules() if "alert" in rule])
+def test_alert_has_a_firing_test_and_a_healthy_test(alert: str) -> None:
+    uninterrupted = {
+        parse_series(sample["labels"])[1]["alertname"]
+        for case in cases(FIRING_TESTS)
+        for check in case["promql_expr_test"]
+        for sample in check["exp_samples"]
+        if check["expr"] == FOR_THREE_HOURS and sample["value"] == 1
+    }
+    assert alert in uninterrupted, f"add a case with *for_three_hours to {FIRING_TESTS.name}"
+    (expression,) = (rule["expr"] for rule in rules() if rule.get("alert") == alert)
+    needed = metrics_read_by(expression)
+    assert any(
+        needed <= {parse_series(one["series"])[0] for one in case["input_series"]}
+        for case in cases(HEALTHY_TESTS)
+        for check in case["promql_expr_test"]
+        if check["expr"] == EVER and not check["exp_samples"]
+    ), f"a case in {HEALTHY_TESTS.name} needs series of {needed}"
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("file", [FIRING_TESTS, HEALTHY_TESTS], ids=["firing", "healthy"])
+def test_promtool_tests_pass(file: Path) -> None:
+    # Without a complete order, promtool evaluates the groups in random order.
+    groups = [group["name"] for group in yaml.safe_load(RULES.read_text())["groups"]]
+    assert yaml.safe_load(file.read_text())["group_eval_order"] == groups
     need("promtool")
-    assert "SUCCESS" in run("promtool", "test", "rules", RULES_TEST)
+    # Less frequent garbage collection saves CPU time.
+    assert "SUCCESS" in run("env", "GOGC=800", "promtool", "test", "rules", file)
 
 
 def test_grafana_finds_the_dashboard_and_its_data() -> None:
@@ -173,6 +225,7 @@ def write_fast_config(directory: Path, cluster: GuardedCluster) -> Path:
         "key_file": files.key,
     }
     fast_rules = re.sub(r"for: \w+", "for: 1s", RULES.read_text())
+    fast_rules = fast_rules.replace("spare_voters:min[5m]", "spare_voters:min[2s]")
     (directory / RULES.name).write_text(fast_rules)
     path = directory / CONFIG.name
     path.write_text(yaml.safe_dump(config))

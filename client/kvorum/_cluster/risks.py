@@ -13,6 +13,8 @@ SYNC_PART_MAX = 0.1
 """A fraction of the election timeout. Slower log syncs risk leader changes."""
 CLOCKS_APART_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
+SHARED_BACKUPS_LEVEL = 5
+"""Below this feature level, only the node that served a backup knows its time."""
 DAY_SECONDS = 86_400
 
 
@@ -166,8 +168,18 @@ def _of_backups(cluster: ClusterStatus, now: float) -> Iterator[Problem]:
         for one in node.groups:
             if one.group != CATALOG_GROUP:
                 saved[one.group] = max(saved.get(one.group, 0.0), one.backup_at)
+    if not saved or now - (oldest := min(saved.values())) <= BACKUP_DAYS_MAX * DAY_SECONDS:
+        return
+    if cluster.unreachable and max(node.level for node in cluster.nodes) < SHARED_BACKUPS_LEVEL:
+        yield Problem(
+            "note",
+            "the age of the last backup is unknown, because an unreachable node may have served it",
+            f"upgrade all nodes and run 'kvorum cluster level {SHARED_BACKUPS_LEVEL}', so that "
+            "every node knows the time of each backup",
+        )
+        return
+    text = "no node has a record of a complete backup"
+    if oldest:
+        text = f"the last complete backup is {(now - oldest) / DAY_SECONDS:.0f} days old"
     remedy = "run 'kvorum backup save FILE' from a timer, and keep the file elsewhere"
-    if saved and not min(saved.values()):
-        yield Problem("warning", "no node has a record of a complete backup", remedy)
-    elif saved and (days := (now - min(saved.values())) / DAY_SECONDS) > BACKUP_DAYS_MAX:
-        yield Problem("warning", f"the last complete backup is {days:.0f} days old", remedy)
+    yield Problem("warning", text, remedy)

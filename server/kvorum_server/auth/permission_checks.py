@@ -91,7 +91,14 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
             | "set_password"
         ):
             return authorize_capability(permissions, "users")
-        case "join_member" | "place_group" | "recover_cluster" | "report_group" | "set_token_key":
+        case (
+            "join_member"
+            | "place_group"
+            | "recover_cluster"
+            | "record_backup"
+            | "report_group"
+            | "set_token_key"
+        ):
             return _denied(_NODES_ONLY)
         case arm:
             return _not_allowed(arm)

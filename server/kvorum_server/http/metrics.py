@@ -21,6 +21,7 @@ from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.http.instruments import Histogram, Instruments
 from kvorum_server.http.probes import Check
+from kvorum_server.types import CATALOG_GROUP
 
 
 class Metrics(Collector):
@@ -62,6 +63,7 @@ class Metrics(Collector):
         yield from _timing_metrics(self._instruments, status)
         yield from _node_metrics(status, self._checks())
         yield from _group_metrics(status.groups)
+        yield from _partition_metrics(status)
         yield _spare_voters(status)
         yield from _peer_metrics(status)
         yield from _consensus_metrics(self._instruments)
@@ -165,6 +167,11 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
         ("leases", "Active leases, including those of keys with a TTL.", lambda g: g.leases),
         ("transactions", "In-doubt transactions, which hold locks.", lambda g: g.transactions),
         (
+            "oldest_transaction_age_seconds",
+            "Age of the oldest in-doubt transaction; 0 if there is none.",
+            lambda group: group.oldest_transaction_ms / 1000,
+        ),
+        (
             "states_differ",
             "Whether a state comparison found a mismatch.",
             lambda group: group.differs,
@@ -174,6 +181,22 @@ def _group_metrics(groups: Sequence[GroupStatus]) -> Iterator[Metric]:
         for group in groups:
             family.add_metric((str(group.group),), float(value(group)))
         yield family
+
+
+def _partition_metrics(status: StatusResponse) -> Iterator[Metric]:
+    partitions = GaugeMetricFamily("kvorum_partitions", "Number of partitions in the cluster.")
+    if status.cluster_id:
+        partitions.add_metric((), len({one.group for one in status.table.partitions}))
+    yield partitions
+    backups = GaugeMetricFamily(
+        "kvorum_group_backup_timestamp_seconds",
+        "Unix time of the partition's last backup; 0 if there was none.",
+        labels=("group",),
+    )
+    for group in status.groups:
+        if group.group != CATALOG_GROUP:
+            backups.add_metric((str(group.group),), group.backup_at)
+    yield backups
 
 
 def _spare_voters(status: StatusResponse) -> Metric:

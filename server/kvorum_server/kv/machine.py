@@ -548,6 +548,7 @@ class KvMachine:
             sessions=len(self._sessions),
             leases=len(self._leases),
             transactions=len(self._transactions),
+            oldest_transaction_since=self._transactions.oldest_since,
         )
 
     def check_invariants(self) -> None:

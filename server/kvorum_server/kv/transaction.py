@@ -110,10 +110,9 @@ class Transactions:
         """Feature level of the entry being applied."""
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
-        loaded = list(self._load_prepared())
-        for number, prepared, _ in loaded:
+        """The unfinished transactions, oldest first."""
+        for number, prepared, part in sorted(self._load_prepared(), key=lambda row: row[1].since):
             self._prepared[number] = prepared
-        for number, prepared, part in sorted(loaded, key=lambda row: row[1].since):
             locks.add(number, part, prepared.since)
         self._decisions = Decisions(
             space=space,
@@ -124,6 +123,13 @@ class Transactions:
     def __len__(self) -> int:
         """Return the number of transactions that are prepared here and not finished."""
         return len(self._prepared)
+
+    @property
+    def oldest_since(self) -> int | None:
+        """The log time at which the oldest unfinished transaction was prepared, or None."""
+        for prepared in self._prepared.values():
+            return prepared.since
+        return None
 
     # --- As a participant ---
 

@@ -5,7 +5,7 @@ actual ones. Updates for the catalog are sent to its leader as calls (see ``grou
 retried until their effect is visible.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -13,6 +13,7 @@ from kvorum_proto.command_pb2 import (
     GroupReport,
     JoinMember,
     RaiseLevel,
+    RecordBackup,
     ReportGroup,
     SetMember,
     SetTokenKey,
@@ -98,6 +99,8 @@ class MembershipManager:
         self._balancing = Balancing(config=config, peers=peers)
         self.address = ""
         """This node's advertised address; empty = the address in the catalog."""
+        self.backup_records: Sequence[RecordBackup] = ()
+        """Backup times to send to the catalog at the next check."""
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
@@ -122,6 +125,9 @@ class MembershipManager:
             self._describe(outbox)
             self._reach_initial_level(outbox)
             self._generate_token_key(outbox)
+            for record in self.backup_records:
+                self.call(Submission(record_backup=record), outbox)
+            self.backup_records = ()
             catalog = self._directory.catalog
             if catalog is not None and catalog.level >= LIMITS_LEVEL:
                 release_removed_users(catalog.accounts, self._replicas.by_group.values())

@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
-from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP
+from kvorum_proto.command_pb2 import UNAVAILABLE, WRONG_GROUP, RecordBackup
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.auditor import Auditor
 from kvorum_server.config import Config
@@ -150,6 +150,10 @@ class ReplicaManager:
         updated later.
         """
         self._membership.address = address
+
+    def record_backups(self, records: Sequence[RecordBackup]) -> None:
+        """Send the backup times `records` to the catalog within a few seconds, without retries."""
+        self._membership.backup_records = records
 
     # --- Start ---
 

@@ -1,16 +1,10 @@
-"""Host-level observations: wall clock steps, open files and the times of recent backups."""
+"""Host-level observations: wall clock steps and open files."""
 
-import json
 import os
 import resource
-from pathlib import Path
-
-from kvorum_server.types import GroupId
 
 STEP_SECONDS = 0.5
 """A wall clock deviation of at least this size counts as a step."""
-
-BACKUPS_FILE = "backups.json"
 
 
 class ClockSteps:
@@ -38,33 +32,6 @@ class ClockSteps:
         self._offset += step
         self.count += 1
         return step
-
-
-class LastBackups:
-    """The Unix time of the last complete backup of each group taken from this node.
-
-    The times are stored in a file in the data directory. They are informational, so read and write
-    errors are ignored.
-    """
-
-    def __init__(self, data: Path) -> None:
-        self._path = data / BACKUPS_FILE
-        self.of: dict[GroupId, float] = {}
-        try:
-            known = json.loads(self._path.read_text("utf-8"))
-            self.of = {int(group): float(moment) for group, moment in known.items()}
-        except (OSError, ValueError, AttributeError, TypeError):
-            return
-
-    def note(self, group: GroupId, moment: float) -> None:
-        """Record a complete backup of `group`."""
-        self.of[group] = moment
-        fresh = self._path.with_suffix(".new")
-        try:
-            fresh.write_text(json.dumps(self.of), "utf-8")
-            fresh.replace(self._path)
-        except OSError:
-            return
 
 
 def open_files() -> tuple[int, int]:

@@ -51,9 +51,10 @@ from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog
 from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.health import Absences, Health
+from kvorum_server.node.last_backups import LastBackups
 from kvorum_server.node.local_member import LocalMember, named_others
 from kvorum_server.node.logs import get_logger
-from kvorum_server.node.machine import ClockSteps, LastBackups
+from kvorum_server.node.machine import ClockSteps
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
 from kvorum_server.node.shutdown import hand_over
@@ -509,10 +510,12 @@ class Node:
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
-        self.absences.update(self.core.manager.peers, now)
+        manager = self.core.manager
+        self.absences.update(manager.peers, now)
+        manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))
         if step := self.clock_steps.check(time.time(), boot_time()):
             self._log.warning("clock stepped", seconds=round(step, 3))
-        alarm = plaintext_alarm(self.core.manager, self.config)
+        alarm = plaintext_alarm(manager, self.config)
         if alarm and not self._plaintext_alarm:
             self._log.warning("plaintext accepted", reason=alarm)
         self._plaintext_alarm = alarm

@@ -52,7 +52,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
                 manager.directory.name_of(manager.directory.leader_of(group))
                 if replica.consensus.has_leader_contact
                 else "",
-                node.last_backups.of.get(group, 0.0),
+                node.last_backups.latest(group, manager.directory.catalog, time.time()),
             )
             for group, replica in sorted(manager.replicas.items())
         ],
@@ -199,6 +199,7 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
     compared_index, compared_log_time = replica.state_check.agreed_at
     configuration = status.configuration
     voters = len(configuration.voters)
+    since = machine.oldest_transaction_since
     return GroupStatus(
         group=replica.group,
         replica=replica.replica,
@@ -226,6 +227,7 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
         write_quorum=write_quorum(configuration, voters),
         election_quorum=election_quorum(configuration, voters),
         transactions=machine.transactions,
+        oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
     )

@@ -22,6 +22,7 @@ from kvorum_proto.command_pb2 import (
     Phase,
     Placement,
     Prepare,
+    RecordBackup,
     Result,
     RevokedCertificate,
     Role,
@@ -84,6 +85,7 @@ _CATALOG_ROWS: dict[Table, type[Message]] = {
     Table.ROLE: Role,
     Table.AUTH: AuthState,
     Table.REVOKED_CERTIFICATE: RevokedCertificate,
+    Table.BACKUP: RecordBackup,
 }
 
 

@@ -6,6 +6,7 @@ apply, rows and queries. All commands are idempotent, so the catalog has no sess
 commands that use one.
 """
 
+import math
 import struct
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from copy import copy
@@ -22,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     Placement,
     Query,
     RaiseLevel,
+    RecordBackup,
     Result,
     RevokedCertificate,
     Role,
@@ -59,13 +61,16 @@ STAMP_MS = 300_000
 BOOTSTRAP_FIRST_LEVEL = 5
 """The lowest feature level that a cluster can take directly from its bootstrap record."""
 
+BACKUP_TIMES_LEVEL = 5
+"""The lowest feature level at which the catalog stores the times of backups."""
+
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
 """Commands that describe a node and therefore need its name and address."""
 
 _USER_COMMANDS = frozenset(
     field.name
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
-    if field.number >= Submission.ADD_USER_FIELD_NUMBER
+    if Submission.ADD_USER_FIELD_NUMBER <= field.number <= Submission.ROTATE_TOKEN_KEY_FIELD_NUMBER
 )
 """Commands that change users, roles or auth settings."""
 
@@ -117,6 +122,8 @@ class CatalogMachine:
         self.hash_due = False
         """Whether the last applied entry requests a hash of the state."""
         self._meta, self._level, self.roster, self.accounts = self._load()
+        self.backups = self._load_backups()
+        """The Unix time of each partition's last backup."""
         self._restored_versions = {
             one.number: one.password_version for one in bootstrap.users.users
         }
@@ -165,6 +172,8 @@ class CatalogMachine:
             return _invalid(
                 "recover_cluster can only be run by `kvorum-server recover` on a stopped node"
             )
+        if arm == "record_backup":
+            return _invalid("record_backup is internal; only cluster nodes may send it")
         if submission.session or submission.HasField("request"):
             return _invalid(
                 "a command for the catalog (group 0) must not have a session or request id; it "
@@ -271,7 +280,10 @@ class CatalogMachine:
             return None
         if arm == "raise_level":
             return self._raise_level(submission.raise_level)
-        if arm not in CATALOG_COMMANDS:
+        if arm == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
+            self._record_backup(submission.record_backup)
+            return None
+        if arm not in CATALOG_COMMANDS or arm == "record_backup":
             return Error(
                 code=ErrorCode.MALFORMED,
                 message="the request was sent to group 0, which stores cluster metadata, but "
@@ -286,6 +298,14 @@ class CatalogMachine:
             return _invalid(str(rejection))
         self._write(before, dict(self._rows(self.roster)))
         return None
+
+    def _record_backup(self, command: RecordBackup) -> None:
+        recorded = self.backups.get(command.group, 0.0)
+        is_accepted = command.at > recorded or command.replaces == recorded
+        if is_accepted and 0 < command.at < math.inf and command.group in self.roster.placements:
+            self.backups[command.group] = command.at
+            row = RecordBackup(group=command.group, at=command.at).SerializeToString()
+            self._overlay.put(self._key(Table.BACKUP, _GROUP.pack(command.group)), row)
 
     def _change_users(self, submission: Submission, index: int) -> Error | None:
         if self._level < USERS_FIRST_LEVEL:
@@ -521,6 +541,7 @@ class CatalogMachine:
         assert level == self._level, "the level differs from its row"
         assert roster == self.roster, "the roster differs from the rows"
         assert accounts == self.accounts, "the accounts differ from the rows"
+        assert self._load_backups() == self.backups, "the backup times differ from the rows"
         roster.check_invariants()
         accounts.check_invariants()
         supported = min((member.supported_level for member in self.members()), default=level)
@@ -591,6 +612,9 @@ class CatalogMachine:
         revoked = map(RevokedCertificate.FromString, self._scan(Table.REVOKED_CERTIFICATE))
         accounts.revoked_certificates = {one.serial: one for one in revoked}
         return meta, level, roster, accounts
+
+    def _load_backups(self) -> dict[GroupId, float]:
+        return {one.group: one.at for one in map(RecordBackup.FromString, self._scan(Table.BACKUP))}
 
     def _scan(self, table: Table) -> Iterator[bytes]:
         start, end = table_prefix(self._space, table), table_end(self._space, table)

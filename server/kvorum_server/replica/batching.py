@@ -56,7 +56,7 @@ FREEING_COMMANDS = frozenset(
 clients that send them, keep-alives (so that no lease is lost) and commands that end transactions.
 """
 
-NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key"})
+NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup"})
 """Internal commands that only other nodes may send."""
 
 DRAIN_MS = 250

@@ -56,6 +56,7 @@ class Table(enum.IntEnum):
     ROLE = 22
     AUTH = 23
     REVOKED_CERTIFICATE = 24
+    BACKUP = 25
 
 
 class DamagedRows(StorageError):

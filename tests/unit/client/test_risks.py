@@ -111,6 +111,17 @@ def test_backup_age_is_that_of_oldest_partition_backup() -> None:
     )
 
 
+def test_backup_age_with_unreachable_node_is_known_only_from_level_5() -> None:
+    def severities(status: NodeStatus) -> list[str]:
+        cluster = ClusterStatus((status,), (("n2:7400", "connection refused"),))
+        return [problem.severity for problem in risks_of(cluster, NOW)]
+
+    never = (group(1, "leader"),)
+    assert severities(healthy(1, level=4)) == []
+    assert severities(healthy(1, level=4, groups=never)) == ["note"]
+    assert severities(healthy(1, level=5, groups=never)) == ["warning"]
+
+
 def test_different_etcd_tags_are_reported_unless_the_release_has_none() -> None:
     assert messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag="a"), healthy(3)) == []
     (found,) = messages_of(healthy(1, etcd_tag="a"), healthy(2, etcd_tag=""))

@@ -241,6 +241,7 @@ def test_members_and_maintenance_need_their_capability() -> None:
 OF_NODES = {
     *("confirm", "drop", "finish", "settle", "forget", "skip_revisions", "lease_expire"),
     *("join_member", "place_group", "report_group", "recover_cluster", "set_token_key"),
+    "record_backup",
 }
 FOR_ALL_KNOWN = {
     *("pre_commit", "recover", "prepare", "decide", "session_open", "session_close"),

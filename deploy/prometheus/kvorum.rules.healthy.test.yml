@@ -1,0 +1,131 @@
+# promtool test rules kvorum.rules.healthy.test.yml
+#
+# No alert may fire in these situations. For each alert, one of them must have series of all the
+# metrics that the alert reads. The query `ever` lists the alerts that have fired since the start.
+
+rule_files: [kvorum.rules.yml]
+evaluation_interval: 30s
+group_eval_order: [kvorum.records, kvorum.availability, kvorum.disk, kvorum.backups, kvorum.replication, kvorum.load]
+
+tests:
+  - name: busy cluster
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x120"}
+      - {series: 'kvorum_node_info{job="kvorum", instance="n1", version="0.3.0"}', values: "1x120"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "1x120"}
+      - {series: 'kvorum_check{job="kvorum", instance="n1", check="disk"}', values: "1x120"}
+      - {series: 'kvorum_check{job="kvorum", instance="n1", check="leader"}', values: "1x120"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x120"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x120"}
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="1"}', values: "1x120"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n2"}', values: "1x120"}
+      - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="1"}', values: "1x60 2 3 4x60"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n1"}', values: "0x120"}
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "90e9-1e6x120"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.01"}', values: "0+59700x120"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.1"}', values: "0+59700x120"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="0.25"}', values: "0+60000x120"}
+      - {series: 'kvorum_log_sync_duration_seconds_bucket{job="kvorum", instance="n1", le="+Inf"}', values: "0+60000x120"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n2"}', values: "20 5000 30 9000 4000 10 3000x7 40x110"}
+      - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "0x120"}
+      - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n1"}', values: "0x60 1x60"}
+      # Every scrape sees transactions in flight. One client crashes, and its transaction times out.
+      - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "40x120"}
+      - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 15 61 0.02x60"}
+      - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.05x30 0.4 0.05 0.9 0.3 0.05x90"}
+      - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0x60 5000x60"}
+      - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="not_leader"}', values: "0+600x120"}
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "31536000x120"}
+      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "31536000x120"}
+      # The test starts at Unix time 0. The next backup is two hours late.
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "-90000x59 3600x60"}
+    promql_expr_test:
+      - {expr: &ever 'count_over_time(ALERTS{alertstate="firing"}[1d])', eval_time: 2h, exp_samples: []}
+
+  - name: rolling upgrade of five nodes, each of which is down for 90 seconds
+    interval: 30s
+    input_series:
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x9 0x2 1x46"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n1"}', values: "0x9 stale _ _ 390x46"}
+      - {series: 'up{job="kvorum", instance="n2"}', values: "1x13 0x2 1x42"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n2"}', values: "0x13 stale _ _ 510x42"}
+      - {series: 'up{job="kvorum", instance="n3"}', values: "1x17 0x2 1x38"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n3"}', values: "0x17 stale _ _ 630x38"}
+      - {series: 'up{job="kvorum", instance="n4"}', values: "1x21 0x2 1x34"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n4"}', values: "0x21 stale _ _ 750x34"}
+      - {series: 'up{job="kvorum", instance="n5"}', values: "1x25 0x2 1x30"}
+      - {series: 'process_start_time_seconds{job="kvorum", instance="n5"}', values: "0x25 stale _ _ 870x30"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x9 stale _ _ 1x46"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x9 stale _ _ 1x46"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "_x13 1x50"}
+      - {series: 'kvorum_check{job="kvorum", instance="n1", check="leader"}', values: "1x9 stale _ _ 0 1x45"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n1", peer="n3"}', values: "1x9 stale _ _ 1x4 0x2 1x38"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n2", group="0"}', values: "1x13 stale _ _ 1x42"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n2", group="1"}', values: "1x13 stale _ _ 1x42"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n2"}', values: "_x17 1x50"}
+      - {series: 'kvorum_check{job="kvorum", instance="n2", check="leader"}', values: "1x13 stale _ _ 0 1x41"}
+      - {series: 'kvorum_peer_connected{job="kvorum", instance="n2", peer="n3"}', values: "1x13 stale _ _ 1 0x3 1x37"}
+      # Each node hands over the leadership of the catalog and gets it back.
+      - {series: 'kvorum_group_term{job="kvorum", instance="n1", group="0"}', values: "1x9 stale _ _ 3+1x8 11x40"}
+      # Both partitions have three replicas, so one of them lacks a spare voter throughout.
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n4", group="1"}', values: "1x9 0x11 1x40"}
+      - {series: 'kvorum_group_spare_voters{job="kvorum", instance="n1", group="2"}', values: "1x17 0x11 1x30"}
+      - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n3"}', values: "0x17 2000+2000x3 3000 0x40"}
+      # Short-lived certificates, and a backup that only n1 knows.
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "72000x9 stale _ _ 72000x46"}
+      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x9 stale _ _ 86400x46"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "_x13 -3600x50"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n2", group="1"}', values: "_x17 -200000x45"}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 29m, exp_samples: []}
+
+  - name: compaction sawtooth, and single imports
+    interval: 5m
+    input_series:
+      # A new node whose first minutes would fill the disk within hours.
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n1"}', values: "20e9-1e9x2 18e9x150"}
+      # Compactions every half hour, every two hours and every five hours.
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n2"}', values: "10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5 10e9-0.6e9x5"}
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n3"}', values: "20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23 20e9-0.25e9x23"}
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n4"}', values: "30e9-0.2e9x59 30e9-0.2e9x59 30e9-0.2e9x59"}
+      # An import uses a third of the free space within half an hour.
+      - {series: 'kvorum_disk_free_bytes{job="kvorum", instance="n5"}', values: "90e9x80 85e9-5e9x5 60e9x70"}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 12h, exp_samples: []}
+
+  - name: a 24-hour certificate is renewed after 16 hours
+    interval: 5m
+    input_series:
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x30"}
+      - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "32400x11 90000x20"}
+      - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x30"}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 2h30m, exp_samples: []}
+
+  - name: backups of a new cluster, of a mixed cluster, and of a cluster below feature level 5
+    interval: 5m
+    input_series:
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x30"}
+      - {series: 'kvorum_node_info{job="kvorum", instance="n1", version="0.3.0"}', values: "1x30"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum", instance="n1", group="1"}', values: "0x20 6300x10"}
+      # The node of release 0.2 serves the backups and does not export their time.
+      - {series: 'kvorum_node_info{job="kvorum-mixed", instance="n1", version="0.2.0"}', values: "1x30"}
+      - {series: 'kvorum_node_info{job="kvorum-mixed", instance="n2", version="0.3.0"}', values: "1x30"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-mixed", instance="n2", group="1"}', values: "-500000x30"}
+      # Only the node that served a backup knows its time.
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-other", instance="n1", group="1"}', values: "-3600x30"}
+      - {series: 'kvorum_group_backup_timestamp_seconds{job="kvorum-other", instance="n2", group="1"}', values: "-500000x30"}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 2h30m, exp_samples: []}
+
+  - name: a cluster is replaced by one with fewer partitions
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kvorum", instance="n1"}', values: "1x30"}
+      - {series: 'kvorum_partitions{job="kvorum", instance="n1"}', values: "2x9 1x20"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="0"}', values: "1x30"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="1"}', values: "1x30"}
+      - {series: 'kvorum_group_has_leader{job="kvorum", instance="n1", group="2"}', values: "1x9 stale"}
+    promql_expr_test:
+      - {expr: *ever, eval_time: 30m, exp_samples: []}

@@ -1,0 +1,78 @@
+"""The time of each partition's last backup, for the status and the metrics.
+
+The node that serves a backup stores the time in a file. From feature level 5 on, it also sends the
+time to the catalog (the metadata group), so that every node knows it.
+"""
+
+import json
+from pathlib import Path
+
+from kvorum_proto.command_pb2 import RecordBackup
+from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL, CatalogMachine
+from kvorum_server.types import GroupId
+
+BACKUPS_FILE = "backups.json"
+
+FUTURE_SECONDS_MAX = 3600
+"""A time that is further in the future came from a wrong clock. It is ignored, because it would
+hide the absence of later backups.
+"""
+
+CORRECTION_SECONDS = 60
+"""How long after a backup this node tries to replace such a time in the catalog. The limit keeps
+two nodes with different clocks from replacing each other's times forever.
+"""
+
+
+class LastBackups:
+    """The Unix time of the last complete backup of each group taken from this node.
+
+    The times are stored in a file in the data directory. They are informational, so read and write
+    errors are ignored.
+    """
+
+    def __init__(self, data: Path) -> None:
+        self._path = data / BACKUPS_FILE
+        self.of: dict[GroupId, float] = {}
+        try:
+            known = json.loads(self._path.read_text("utf-8"))
+            self.of = {int(group): float(moment) for group, moment in known.items()}
+        except (OSError, ValueError, AttributeError, TypeError):
+            return
+
+    def note(self, group: GroupId, moment: float) -> None:
+        """Record a complete backup of `group`."""
+        self.of[group] = moment
+        fresh = self._path.with_suffix(".new")
+        try:
+            fresh.write_text(json.dumps(self.of), "utf-8")
+            fresh.replace(self._path)
+        except OSError:
+            return
+
+    def latest(self, group: GroupId, catalog: CatalogMachine | None, now: float) -> float:
+        """Return the Unix time of the last backup of `group` that this node served or that
+        `catalog` has recorded. Return 0 if there is none.
+        """
+        recorded = 0.0 if catalog is None else catalog.backups.get(group, 0.0)
+        times = (self.of.get(group, 0.0), recorded)
+        return max((at for at in times if _is_plausible(at, now)), default=0.0)
+
+    def unrecorded(self, catalog: CatalogMachine | None, now: float) -> list[RecordBackup]:
+        """Return a command for each backup that this node served and that `catalog` lacks."""
+        if catalog is None or catalog.level < BACKUP_TIMES_LEVEL:
+            return []
+        commands = []
+        for group, at in self.of.items():
+            if group not in catalog.roster.placements or not _is_plausible(at, now):
+                continue
+            recorded = catalog.backups.get(group, 0.0)
+            if at > recorded:
+                commands.append(RecordBackup(group=group, at=at))
+            elif not _is_plausible(recorded, now) and now - at <= CORRECTION_SECONDS:
+                commands.append(RecordBackup(group=group, at=at, replaces=recorded))
+        return commands
+
+
+def _is_plausible(at: float, now: float) -> bool:
+    return 0 < at <= now + FUTURE_SECONDS_MAX

@@ -1,0 +1,117 @@
+"""The times of backups, in a node's file and in the catalog."""
+
+import math
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvorum_proto.command_pb2 import INVALID_REQUEST, RecordBackup, Submission
+from kvorum_server.events import Bootstrapped, Proposed
+from kvorum_server.multigroup.membership import REPORT_TICKS
+from kvorum_server.node.last_backups import BACKUPS_FILE, CORRECTION_SECONDS, LastBackups
+from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL, CatalogMachine
+from kvorum_server.types import CATALOG_GROUP
+from tests.unit.server.multigroup.manager_setup import (
+    CLIENT,
+    CONFIG,
+    GROUP,
+    Machine,
+    bootstrap_record,
+    encoded,
+)
+
+NOW = 1_000_000_000.0
+YEAR = 365 * 86_400
+
+
+def node_at(level: int = BACKUP_TIMES_LEVEL) -> Machine:
+    """Return a cluster of one node that has the feature level `level`."""
+    machine = Machine(11, replace(CONFIG, initial_level=level))
+    bootstrap = bootstrap_record([machine.identity])
+    bootstrap.level = level
+    machine.turn(Bootstrapped(bootstrap))
+    machine.tick(CONFIG.election_ticks_max + 3 * REPORT_TICKS)
+    assert catalog_of(machine).level == level
+    return machine
+
+
+def catalog_of(machine: Machine) -> CatalogMachine:
+    catalog = machine.manager.directory.catalog
+    assert catalog is not None
+    return catalog
+
+
+def send(machine: Machine, *records: RecordBackup) -> None:
+    machine.manager.record_backups(records)
+    machine.tick(REPORT_TICKS + 1)
+
+
+def test_file_survives_restart_and_corrupt_file_is_ignored(tmp_path: Path) -> None:
+    LastBackups(tmp_path).note(1, 1234.5)
+    backups = LastBackups(tmp_path)
+    backups.note(2, 99.0)
+    assert LastBackups(tmp_path).of == {1: 1234.5, 2: 99.0}
+    for damage in ("", "[]", '{"x": 1}', '{"1": null}'):
+        (tmp_path / BACKUPS_FILE).write_text(damage)
+        assert LastBackups(tmp_path).of == {}
+    LastBackups(tmp_path / "missing").note(1, 1.0)
+
+
+def test_recorded_backup_is_known_without_the_file_after_a_restart(tmp_path: Path) -> None:
+    machine, backups = node_at(), LastBackups(tmp_path)
+    backups.note(GROUP, NOW)
+    send(machine, *backups.unrecorded(catalog_of(machine), NOW))
+    assert backups.unrecorded(catalog_of(machine), NOW) == []
+    machine.start()
+    machine.tick(CONFIG.election_ticks_max + 1)
+    assert LastBackups(tmp_path / "other").latest(GROUP, catalog_of(machine), NOW) == NOW
+
+
+def test_backup_below_level_5_is_known_only_from_the_file(tmp_path: Path) -> None:
+    machine, backups = node_at(BACKUP_TIMES_LEVEL - 1), LastBackups(tmp_path)
+    backups.note(GROUP, NOW)
+    assert backups.unrecorded(catalog_of(machine), NOW) == []
+    assert backups.latest(GROUP, catalog_of(machine), NOW) == NOW
+    send(machine, RecordBackup(group=GROUP, at=NOW))
+    assert catalog_of(machine).backups == {}
+
+
+def test_earlier_and_invalid_records_change_nothing() -> None:
+    machine = node_at()
+    send(
+        machine,
+        RecordBackup(group=GROUP, at=NOW),
+        RecordBackup(group=GROUP, at=NOW - 1),
+        RecordBackup(group=GROUP, at=math.inf),
+        RecordBackup(group=GROUP, at=math.nan, replaces=NOW),
+        RecordBackup(group=GROUP + 1, at=NOW),
+    )
+    assert catalog_of(machine).backups == {GROUP: NOW}
+
+
+@pytest.mark.parametrize("content", ['{"1": NaN}', '{"1": 1e30}', '{"1": -5}', '{"-1": 5}'])
+def test_implausible_file_is_neither_reported_nor_sent(content: str, tmp_path: Path) -> None:
+    (tmp_path / BACKUPS_FILE).write_text(content)
+    backups, catalog = LastBackups(tmp_path), catalog_of(node_at())
+    assert backups.latest(GROUP, catalog, NOW) == 0
+    assert backups.unrecorded(catalog, NOW) == []
+
+
+def test_time_from_a_wrong_clock_is_ignored_and_replaced_by_the_next_backup(tmp_path: Path) -> None:
+    machine, backups = node_at(), LastBackups(tmp_path)
+    send(machine, RecordBackup(group=GROUP, at=NOW + YEAR))
+    catalog = catalog_of(machine)
+    assert backups.latest(GROUP, catalog, NOW) == 0
+    backups.note(GROUP, NOW)
+    assert backups.unrecorded(catalog, NOW + CORRECTION_SECONDS + 1) == []
+    send(machine, *backups.unrecorded(catalog, NOW))
+    assert catalog.backups == {GROUP: NOW}
+
+
+def test_record_from_a_client_is_rejected() -> None:
+    machine = node_at()
+    ids = machine.request()
+    command = Submission(record_backup=RecordBackup(group=GROUP, at=NOW))
+    machine.turn(Proposed(CLIENT, CATALOG_GROUP, ids, encoded(command)))
+    assert machine.error(ids[0]).code == INVALID_REQUEST
