@@ -5,6 +5,8 @@ cluster while a node fails.
 """
 
 import contextlib
+import functools
+import io
 import json
 import re
 import subprocess
@@ -33,11 +35,19 @@ FOR_THREE_HOURS = (
     'max without (alertstate) (count_over_time(ALERTS{alertstate="firing"}[3h])) >= bool 90'
 )
 EVER = 'count_over_time(ALERTS{alertstate="firing"}[1d])'
-OF_THE_MACHINE = ("KvorumDiskFilling", "KvorumSlowSyncs", "KvorumStandsStill")
+OF_THE_MACHINE = (
+    "KvorumDiskFilling",
+    "KvorumSlowSyncs",
+    "KvorumStandsStill",
+    "KvorumLeaderKeepsChanging",
+)
 """Alerts that other load on the test machine's disk or CPUs can trigger."""
+OF_THE_CLUSTER = ("job", "instance", "group", "peer", "version")
+"""Labels whose values differ between clusters."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 
 
+@functools.cache
 def rules() -> list[dict[str, Any]]:
     """Return the rules of all groups."""
     return [
@@ -62,7 +72,7 @@ def dashboard_expressions() -> Iterator[str]:
 def names_in(expression: str) -> set[str]:
     """Return the metric names in `expression`."""
     without_labels = re.sub(r"\{[^}]*\}|(?:by|on|without)\s*\([^)]*\)", "", expression)
-    return set(re.findall(r"\b(?:kvorum|process|python|job)_\w*(?::\w+)*", without_labels))
+    return set(re.findall(r"\b(?:kvorum|process|python|job)[_:][\w:]*", without_labels))
 
 
 def known_names() -> set[str]:
@@ -115,6 +125,7 @@ def metrics_read_by(expression: str) -> set[str]:
     return found - records.keys()
 
 
+@functools.cache
 def cases(file: Path) -> list[dict[str, Any]]:
     """Return the test cases of a file for ``promtool test rules``."""
     found: list[dict[str, Any]] = yaml.safe_load(file.read_text())["tests"]
@@ -197,14 +208,23 @@ class Prometheus:
         found: list[Any] = (await self.request("query", query=expression))["result"]
         return found
 
-    async def firing(self) -> dict[str, str]:
-        """Return the summary of each firing alert, keyed by alert name."""
-        alerts = (await self.request("alerts"))["alerts"]
-        return {
-            alert["labels"]["alertname"]: alert["annotations"]["summary"]
-            for alert in alerts
-            if alert["state"] == "firing" and alert["labels"]["alertname"] not in OF_THE_MACHINE
-        }
+    async def wait_for(self, *names: str) -> dict[str, str]:
+        """Wait until exactly the alerts `names` fire, and return their summaries by name."""
+        firing: list[tuple[str, str]] = []
+
+        async def are_firing() -> bool:
+            firing[:] = sorted(
+                (alert["labels"]["alertname"], alert["annotations"]["summary"])
+                for alert in (await self.request("alerts"))["alerts"]
+                if alert["state"] == "firing" and alert["labels"]["alertname"] not in OF_THE_MACHINE
+            )
+            return [name for name, _ in firing] == sorted(names)
+
+        try:
+            await eventually(are_firing, "the alerts fire")
+        except AssertionError:
+            pytest.fail(f"expected the alerts {names}, but these fire: {firing}")
+        return dict(firing)
 
 
 def write_fast_config(directory: Path, cluster: GuardedCluster) -> Path:
@@ -258,8 +278,50 @@ async def watching(cluster: GuardedCluster, directory: Path) -> AsyncIterator[Pr
         process.wait()
 
 
-@pytest.mark.timeout(240)
-async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
+async def unreal_series(prometheus: Prometheus) -> set[str]:
+    """Return the input series of the promtool tests that differ from all scraped series in their
+    name, their label names or the value of a label that does not depend on the cluster.
+    """
+    real = [one["metric"] for one in await prometheus.query('{job="kvorum"}')]
+
+    def is_real(name: str, labels: dict[str, str]) -> bool:
+        fixed = {key: value for key, value in labels.items() if key not in OF_THE_CLUSTER}
+        return any(
+            fixed.items() <= one.items()
+            and labels.keys() <= one.keys()
+            and (name.endswith("_info") or one.keys() - labels.keys() == {"__name__"})
+            for one in real
+            if one["__name__"] == name
+        )
+
+    return {
+        one["series"]
+        for case in (*cases(FIRING_TESTS), *cases(HEALTHY_TESTS))
+        for one in case["input_series"]
+        if not is_real(*parse_series(one["series"]))
+    }
+
+
+async def assert_all_is_measured(prometheus: Prometheus) -> None:
+    """Wait until all panels have data and all series of the promtool tests exist."""
+    expressions, unreal = set(dashboard_expressions()), set()
+
+    async def is_measured() -> bool:
+        nonlocal unreal
+        for expression in tuple(expressions):
+            if "changes(" in expression or await prometheus.query(expression):
+                expressions.discard(expression)
+        unreal = await unreal_series(prometheus)
+        return not expressions and not unreal
+
+    try:
+        await eventually(is_measured, "all queries and series have data")
+    except AssertionError:
+        pytest.fail(f"no node provides data for {expressions | unreal}")
+
+
+@pytest.mark.timeout(400)
+async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path: Path) -> None:
     need("prometheus")
     async with guarded_cluster(tmp_path) as cluster, watching(cluster, tmp_path) as prometheus:
         leader = await cluster.leader()
@@ -268,31 +330,19 @@ async def test_alerts_fire_when_a_node_is_killed(tmp_path: Path) -> None:
             follower.address, tls=cluster.ca, user="root", password=PASSWORD
         ) as kv:
             await kv.put("key", "a follower redirects this put, which counts as a rejection")
-        expressions = set(dashboard_expressions())
+        await prometheus.wait_for("KvorumNoBackup")
+        async with cluster.certified("root") as kv:
+            await kv.backup(io.BytesIO())
+        await assert_all_is_measured(prometheus)
+        await prometheus.wait_for()
 
-        async def is_well_and_measured() -> bool:
-            """Return whether all panels have data and no alert fires. Rates need two samples."""
-            for expression in tuple(expressions):
-                if "changes(" in expression or await prometheus.query(expression):
-                    expressions.discard(expression)
-            return not expressions and not await prometheus.firing()
-
-        try:
-            await eventually(is_well_and_measured, "all panels have data, and no alert fires")
-        except AssertionError:
-            pytest.fail(f"no data for {expressions or 'nothing'}; {await prometheus.firing()}")
         follower.kill()
-        fired: dict[str, str] = {}
-
-        async def is_firing() -> bool:
-            fired.update(await prometheus.firing())
-            return {"KvorumNodeDown", "KvorumNoSpareNode"} <= fired.keys()
-
-        await eventually(is_firing, "the alerts fire")
+        fired = await prometheus.wait_for("KvorumNodeDown", "KvorumNoSpareNode")
         assert fired["KvorumNodeDown"] == f"{follower.address} is down"
         cluster.start()
+        await prometheus.wait_for()
 
-        async def is_resolved() -> bool:
-            return not await prometheus.firing()
-
-        await eventually(is_resolved, "the alerts are resolved")
+        for node in cluster.nodes:
+            node.kill()
+        fired = await prometheus.wait_for("KvorumNoLeader", *["KvorumNodeDown"] * 3)
+        assert fired["KvorumNoLeader"].startswith("Groups without a leader in kvorum: ")

@@ -112,6 +112,17 @@ def test_committed_writes_are_visible_in_every_group(primary: Harness, other: Ha
     assert list(primary.machine.deferred_requests(99_999, ())) == []
 
 
+def test_status_has_the_time_of_the_oldest_unfinished_transaction(other: Harness) -> None:
+    assert other.machine.status().oldest_transaction_since is None
+    for stamp, name in ((100, "z"), (200, "a"), (300, "m")):
+        other.do(prepare(puts(**{name: "1"}), name), stamp=stamp)
+    other.restart()
+    for stamp, name in ((100, "z"), (200, "a"), (300, "m")):
+        assert other.machine.status().oldest_transaction_since == stamp
+        other.do(finish(name))
+    assert other.machine.status().oldest_transaction_since is None
+
+
 def test_aborted_writes_are_not_visible(primary: Harness, other: Harness) -> None:
     other.put(b"b", b"old")
     other.do(prepare(puts(b="new")))
