@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import TLS
+from kvorum_cli.exits import Exit
 from kvorum_server.config import Config
 from kvorum_server.options import load
 from tests.chaos.permission import need_mounts
@@ -83,6 +84,15 @@ def test_unit_timeouts_limits_and_exit_codes_match_the_server() -> None:
         check=False,
     )
     assert str(wrong_option.returncode) == unit["RestartPreventExitStatus"]
+
+
+def test_backup_unit_retries_for_hours_and_never_blocks_the_next_night() -> None:
+    unit = settings("kvorum-backup.service")
+    assert unit["Restart"] == "on-failure"
+    assert unit["RestartPreventExitStatus"] == str(int(Exit.USAGE))
+    retry_hours = int(unit["StartLimitBurst"]) * int(unit["RestartSec"].removesuffix("min")) / 60
+    limit_hours = int(unit["StartLimitIntervalSec"].removesuffix("h"))
+    assert 2 <= retry_hours < limit_hours < 23
 
 
 def test_example_configuration_is_valid(tmp_path: Path) -> None:
