@@ -69,6 +69,7 @@ nav:
       - operate/backup-and-repair.md
       - operate/upgrades.md
       - operate/sizing.md
+      - operate/disk-space.md
       - operate/troubleshooting.md
   - Reference:
       - reference/sdk.md

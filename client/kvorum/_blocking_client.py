@@ -129,6 +129,7 @@ class Client(Blocking[AsyncClient]):
     view = plain(AsyncClient.view, BlockingView)
     backup = blocking(AsyncClient.backup)
     compact = blocking(AsyncClient.compact)
+    reclaim_space = blocking(AsyncClient.reclaim_space)
     current_revision = blocking(AsyncClient.current_revision)
     lease = plain(AsyncClient.lease, BlockingLease)
     grant_lease = blocking(AsyncClient.grant_lease)

@@ -618,6 +618,30 @@ class GroupStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class ReclaimedSpace:
+    """The disk usage of one node before and after it freed the space of compacted history.
+
+    Returned by `AsyncClient.reclaim_space`; users do not construct it.
+
+    Attributes:
+        name: The node's name.
+        address: The node's address, as `host:port`.
+        bytes_before: The size of the node's data and log before; 0 if the node was unreachable.
+        bytes_after: Their size afterwards; 0 if the node was unreachable.
+        bytes_held: The part of `bytes_after` that is freed when running backups, snapshots and
+            scans end.
+        error: Why the node did not finish, and the remedy. Empty on success.
+    """
+
+    name: str
+    address: str
+    bytes_before: int = 0
+    bytes_after: int = 0
+    bytes_held: int = 0
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class StateComparison:
     """The result of checking whether all replicas of one Raft group hold the same data.
 

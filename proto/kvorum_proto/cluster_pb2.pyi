@@ -246,6 +246,33 @@ class CompareResponse(_message.Message):
     groups: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class ReclaimRequest(_message.Message):
+    __slots__ = ("compacted_revisions",)
+    class CompactedRevisionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    COMPACTED_REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    compacted_revisions: _containers.ScalarMap[int, int]
+    def __init__(self, compacted_revisions: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class ReclaimProgress(_message.Message):
+    __slots__ = ("bytes_before", "bytes_now", "done", "error", "bytes_held")
+    BYTES_BEFORE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_NOW_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    BYTES_HELD_FIELD_NUMBER: _ClassVar[int]
+    bytes_before: int
+    bytes_now: int
+    done: bool
+    error: str
+    bytes_held: int
+    def __init__(self, bytes_before: _Optional[int] = ..., bytes_now: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., bytes_held: _Optional[int] = ...) -> None: ...
+
 class BackupRequest(_message.Message):
     __slots__ = ("group", "revision_min")
     GROUP_FIELD_NUMBER: _ClassVar[int]

@@ -167,6 +167,16 @@ class StateCheckRequested:
 
 
 @dataclass(frozen=True, slots=True)
+class CleanupRequested:
+    """An operator is waiting for compacted history to be deleted: delete the next batch now."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckpointRequested:
+    """An operator requests a checkpoint, which flushes the state to disk and truncates the log."""
+
+
+@dataclass(frozen=True, slots=True)
 class Stopping:
     """The node is shutting down: transfer leaderships and reject new requests."""
 
@@ -188,6 +198,8 @@ Event = (
     | JoinRequested
     | TransferRequested
     | StateCheckRequested
+    | CleanupRequested
+    | CheckpointRequested
     | Stopping
 )
 

@@ -70,6 +70,7 @@ OF_CAPABILITIES = (
     ("members", "transactions show 00"),
     ("members", "transactions resolve 00"),
     ("members", "verify"),
+    ("members", "compact --reclaim"),
     ("backup", "backup save {directory}/saved"),
     ("root", "compact 1"),
     ("root", "compact --keep 1"),

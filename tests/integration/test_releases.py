@@ -169,6 +169,10 @@ async def test_old_follower_and_client_accept_writes_at_the_current_limits(
             await kv.transfer_leadership(1, "n1")
         with Program(cluster, OLD_CLIENT_AT_LIMITS, modules=old) as program:
             assert await program.line() == "128"
+        async with cluster.client() as kv:
+            errors = {node.name: node.error for node in await kv.reclaim_space()}
+        assert (errors["n1"], errors["n2"]) == ("", "")
+        assert "upgrade it to 0.3.0" in errors["n3"]
         await check_replicas_agree(cluster)
     finally:
         cluster.end()

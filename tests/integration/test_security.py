@@ -18,6 +18,7 @@ from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse, WhoAmIRequest
 from kvorum_proto.cluster_pb2 import (
     BackupRequest,
     CompareRequest,
+    ReclaimRequest,
     StatusRequest,
     TransferRequest,
 )
@@ -40,6 +41,7 @@ REQUESTS = {
     "Cluster/Status": StatusRequest(),
     "Cluster/TransferLeadership": TransferRequest(group=1),
     "Cluster/CompareStates": CompareRequest(),
+    "Cluster/Reclaim": ReclaimRequest(),
     "Cluster/Backup": BackupRequest(group=1),
     "Auth/Login": LoginRequest(user="nothing", password=PASSWORD),
     "Auth/WhoAmI": WhoAmIRequest(),

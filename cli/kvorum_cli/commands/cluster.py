@@ -17,7 +17,15 @@ import click
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
 
-from kvorum import AsyncClient, Compacted, Membership, NodeStatus, PeerStatus, Unavailable
+from kvorum import (
+    AsyncClient,
+    Compacted,
+    Membership,
+    NodeStatus,
+    PeerStatus,
+    ReclaimedSpace,
+    Unavailable,
+)
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import (
     Command,
@@ -29,8 +37,15 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
 )
 from kvorum_cli.views.groups import group_table, known_groups, move_table, moves, write_quorum_line
-from kvorum_cli.views.output import write_json, write_line
-from kvorum_cli.views.table import NodeView, console, headline, node_table, print_renderables
+from kvorum_cli.views.output import escape, write_json, write_line
+from kvorum_cli.views.table import (
+    NodeView,
+    console,
+    headline,
+    human_size,
+    node_table,
+    print_renderables,
+)
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0
@@ -217,17 +232,27 @@ def _json_node(address: str, node: NodeStatus) -> dict[str, object]:
     examples="""
     kvorum compact 1200
     kvorum compact --keep 1000
+    kvorum compact --keep 1 --reclaim
     """,
 )
 @click.argument("revision", type=Number(1), required=False)
 @click.option("--keep", type=Number(1), metavar="N", help="Keep the last N revisions.")
 @click.option("--group", type=Number(1), metavar="N", help="Compact only this partition. [all]")
-def compact(revision: int | None, keep: int | None, group: int | None) -> None:
+@click.option("--reclaim", is_flag=True, help="Wait until every node has freed the disk space.")
+def compact(revision: int | None, keep: int | None, group: int | None, reclaim: bool) -> None:
     """Discard the history before REVISION.
 
     Current values are kept, and reads at older revisions are rejected afterwards. Each partition
     has its own revisions, so REVISION requires --group if there are several partitions.
+
+    Nodes normally free the disk space gradually. With --reclaim, they rewrite their database files
+    now, which can take minutes. The command then prints each node's disk usage before and after,
+    and exits with 9 if a node did not finish. Without REVISION and --keep, --reclaim frees the
+    space of earlier compactions.
     """
+    if reclaim and revision is None and keep is None and group is None:
+        _reclaim({})
+        return
     if (revision is None) == (keep is None):
         raise click.UsageError("give either REVISION or --keep")
 
@@ -244,7 +269,37 @@ def compact(revision: int | None, keep: int | None, group: int | None) -> None:
             await client.compact(revision, group=one)
         return dict.fromkeys(groups, revision)
 
-    _print_compacted(call(run))
+    oldest = call(run)
+    if not (reclaim and settings().json):
+        _print_compacted(oldest)
+    if reclaim:
+        _reclaim(oldest)
+
+
+def _reclaim(oldest: dict[int, int]) -> None:
+    """Make all nodes free their disk space, and print the results. `oldest` is for JSON output."""
+    sys.stdout.flush()
+    results = call(lambda client: client.reclaim_space())
+    if settings().json:
+        write_json({"oldest_revisions": oldest, "nodes": list(map(dataclasses.asdict, results))})
+    else:
+        for result in results:
+            write_line(_describe_reclaimed(result))
+    if failed := ", ".join(result.name for result in results if result.error):
+        raise Stop(
+            Exit.INCOMPLETE,
+            f"disk space was not reclaimed on {failed}; run 'kvorum compact --reclaim' to retry",
+        )
+
+
+def _describe_reclaimed(result: ReclaimedSpace) -> str:
+    name = escape(result.name.encode())
+    if result.error:
+        return f"{name}: not reclaimed: {escape(result.error.encode())}"
+    line = f"{name}: {human_size(result.bytes_before)} before, {human_size(result.bytes_after)} now"
+    if result.bytes_held:
+        line += f"; {human_size(result.bytes_held)} more is freed when backups and scans end"
+    return line
 
 
 async def _compact_all_but(client: AsyncClient, groups: list[int], keep: int) -> dict[int, int]:

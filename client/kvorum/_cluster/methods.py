@@ -1,12 +1,13 @@
 """The methods of `AsyncClient` for compaction and for node and cluster status."""
 
 from kvorum._cluster import status as _status
+from kvorum._cluster.reclaim import reclaim_space
 from kvorum._core.endpoints import parse_address
 from kvorum._core.results import COMPACT, DELETE_RANGE
-from kvorum._errors import InvalidRequest, PermissionDenied
+from kvorum._errors import InvalidRequest, PermissionDenied, Unavailable
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import FIRST_KEY, as_whole
-from kvorum._types import ClusterStatus, Duration, NodeStatus, StateComparison
+from kvorum._types import ClusterStatus, Duration, NodeStatus, ReclaimedSpace, StateComparison
 from kvorum_proto.command_pb2 import CommandBatch
 
 
@@ -14,14 +15,22 @@ class ClusterMethods(KeyValue):
     """Compaction and status methods of `AsyncClient`."""
 
     async def compact(
-        self, revision: int, *, group: int | None = None, timeout: Duration | None = None
+        self,
+        revision: int,
+        *,
+        group: int | None = None,
+        reclaim: bool = False,
+        timeout: Duration | None = None,
     ) -> int:
         """Discard a partition's history before a revision.
 
         Args:
             revision: The oldest revision to keep.
             group: The partition; required if the cluster has several.
-            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+            reclaim: Also call `reclaim_space`, which waits until every node has returned the disk
+                space. That can take minutes. By default, nodes free the space gradually.
+            timeout: The deadline for the compaction in seconds, and with `reclaim` the longest
+                wait for a node's next progress report. Defaults to the client's `timeout`.
 
         Returns:
             The partition's current revision.
@@ -30,6 +39,8 @@ class ClusterMethods(KeyValue):
             Compacted: `revision` has already been compacted.
             FutureRevision: `revision` does not exist yet.
             InvalidRequest: `group` is missing or is not a partition.
+            Unavailable: With `reclaim`, also raised if the history was discarded but a node did
+                not return its space. The message names the node; retry with `reclaim_space`.
 
         Example::
 
@@ -40,9 +51,49 @@ class ClusterMethods(KeyValue):
         group = await self._resolve_group(group, "compact", timeout)
         batch = CommandBatch()
         batch.submissions.add().compact.revision = as_whole(revision, "revision")
-        return await self._caller.command(
-            self._caller.dispatcher.route(group), batch, COMPACT, timeout
-        )
+        route = self._caller.dispatcher.route(group)
+        current = await self._caller.command(route, batch, COMPACT, timeout)
+        if reclaim:
+            results = await self._reclaim_space({group: revision}, timeout)
+            if failures := [f"{one.name}: {one.error}" for one in results if one.error]:
+                raise Unavailable(
+                    "the history was compacted, but not every node returned its disk space "
+                    f"({'; '.join(failures)}); call reclaim_space() to retry"
+                )
+        return current
+
+    async def reclaim_space(self, *, timeout: Duration | None = None) -> tuple[ReclaimedSpace, ...]:
+        """Make every node return the disk space of compacted history now, and wait for that.
+
+        Each node rewrites its database files while it keeps serving, which can take minutes.
+        Deleted keys stay in the history until `compact` discards it. A node continues if the call
+        is cancelled.
+
+        Args:
+            timeout: The longest wait for a node's next progress report, in seconds. It does not
+                limit the total time. Defaults to the client's `timeout`.
+
+        Returns:
+            One result for each member, ordered by name. `error` is set for a node that is down,
+            runs a release before 0.3.0, or has too little free space to rewrite its files.
+
+        Raises:
+            Unavailable: No node responded.
+            PermissionDenied: The user lacks the capability `members`.
+
+        Example::
+
+            for node in await kv.reclaim_space():
+                assert not node.error
+        """
+        return await self._reclaim_space({}, timeout)
+
+    async def _reclaim_space(
+        self, compacted: dict[int, int], timeout: Duration | None
+    ) -> tuple[ReclaimedSpace, ...]:
+        status = await self.cluster_status(timeout=timeout)
+        seconds = self._caller.seconds(timeout or None)
+        return await reclaim_space(self._caller.environment.dial, status, compacted, seconds)
 
     async def current_revision(
         self, *, group: int | None = None, timeout: Duration | None = None

@@ -10,6 +10,7 @@ from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_server.clients.logins import Logins
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.auth import AuthService
 from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
@@ -82,12 +83,13 @@ class EtcdApi:
         logins: Logins,
         tasks: Tasks,
         status: Callable[[], StatusResponse],
+        reclaims: ReclaimService,
     ) -> None:
         self._node = node
         self._gateway = gateway
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
-        kv, lease = KvService(node.config), LeaseService(node.config)
+        kv, lease = KvService(node.config, reclaims), LeaseService(node.config)
         queues = WaitQueues(node, kv, lease)
         services: dict[str, Mapping[str, EtcdMethod]] = {
             "KV": kv.methods,
@@ -97,7 +99,7 @@ class EtcdApi:
             "Election": ElectionService(kv, queues).methods,
             "Cluster": ClusterService(node, guard).methods,
             "Auth": AuthService(node.manager, logins).methods,
-            "Maintenance": MaintenanceService(node, status).methods,
+            "Maintenance": MaintenanceService(node, status, reclaims).methods,
         }
         self.methods = {
             f"{PACKAGES.get(service, DEFAULT_PACKAGE)}.{service}/{name}": method

@@ -3,6 +3,7 @@
 from kvorum import KvorumError, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context, EtcdMethod, unary
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
@@ -24,7 +25,8 @@ class KvService:
     Other etcd services also call the methods of this class.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, reclaims: ReclaimService) -> None:
+        self._reclaims = reclaims
         self._reader = RangeReader(config)
         self.range = self._reader.range
         self.methods: dict[str, EtcdMethod] = {
@@ -101,9 +103,14 @@ class KvService:
     async def compact(
         self, context: Context, request: etcd.CompactionRequest
     ) -> etcd.CompactionResponse:
-        """Discard the history before a revision. Replicas free the space later."""
+        """Discard the history before a revision. With ``physical``, wait until this node has
+        deleted that history. As in etcd, only ``Defragment`` shrinks the files immediately.
+        """
         command = wire.Submission(compact=wire.Compact(revision=request.revision))
         result = (await context.command(command)).compact
+        revisions = {context.keyspace.group: request.revision}
+        if request.physical and (error := await self._reclaims.delete_history(revisions)):
+            raise EtcdError(kvorum_failure(Status.UNAVAILABLE, error))
         return etcd.CompactionResponse(header=context.header(result.revision))
 
 

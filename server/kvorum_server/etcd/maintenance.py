@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from kvorum_proto import cluster_pb2
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import NO_LEADER, TIMED_OUT, EtcdError, etcd_failure, kvorum_failure
 from kvorum_server.etcd.keyspace import ETCD_VERSION
@@ -30,15 +31,23 @@ STATUS_SECONDS = 1.0
 
 
 class MaintenanceService:
-    """Reports the node's status and alarms, and transfers leadership."""
+    """Reports the node's status and alarms, frees its disk space, and transfers leadership."""
 
-    def __init__(self, node: LocalNode, status: Callable[[], cluster_pb2.StatusResponse]) -> None:
+    def __init__(
+        self,
+        node: LocalNode,
+        status: Callable[[], cluster_pb2.StatusResponse],
+        reclaims: ReclaimService,
+    ) -> None:
+        self._reclaims = reclaims
         self._node = node
         self._node_status = status
         self.methods: dict[str, EtcdMethod] = {
             "Status": unary(etcd.StatusRequest, self._status),
             "Alarm": unary(etcd.AlarmRequest, self._alarm),
-            "Defragment": unary(etcd.DefragmentRequest, _defragment),
+            "Defragment": EtcdMethod(
+                unary(etcd.DefragmentRequest, self._defragment).serve, is_endless=True
+            ),
             "MoveLeader": unary(etcd.MoveLeaderRequest, self._move_leader),
             "Hash": unimplemented(NO_HASHES),
             "HashKV": unimplemented(NO_HASHES),
@@ -95,6 +104,14 @@ class MaintenanceService:
                 alarms.append(etcd.CORRUPT)
         return alarms
 
+    async def _defragment(
+        self, context: Context, request: etcd.DefragmentRequest
+    ) -> etcd.DefragmentResponse:
+        """Return the disk space of compacted history on this node, which keeps serving."""
+        if error := await self._reclaims.reclaim({}):
+            raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, error))
+        return etcd.DefragmentResponse(header=context.header())
+
     async def _move_leader(
         self, context: Context, request: etcd.MoveLeaderRequest
     ) -> etcd.MoveLeaderResponse:
@@ -113,11 +130,6 @@ class MaintenanceService:
                 return etcd.MoveLeaderResponse(header=context.header())
             await asyncio.sleep(POLL_SECONDS)
         raise EtcdError(TIMED_OUT)
-
-
-async def _defragment(context: Context, request: etcd.DefragmentRequest) -> etcd.DefragmentResponse:
-    """Do nothing, because the storage engine frees space in the background."""
-    return etcd.DefragmentResponse(header=context.header())
 
 
 async def _remote_leader(context: Context) -> int:

@@ -59,6 +59,13 @@ class Checkpoints:
         self._is_overdue = False
         self._has_rows = False
         self._is_disk_full = False
+        self._is_requested = False
+        self.started = self.finished = 0
+        """The numbers of checkpoints that have started and finished since the node started."""
+
+    def request(self) -> None:
+        """Make a checkpoint due, even if nothing has changed."""
+        self._is_requested = True
 
     def check_logs(self, *, disk_full: bool) -> None:
         """Check, once per tick, whether any Raft log needs a checkpoint (a flush of the applied
@@ -119,12 +126,14 @@ class Checkpoints:
             or self._log_entries >= config.checkpoint_entries
             or (self._log_entries > 0 and now - self._begun_at >= config.checkpoint_age_ms)
             or self._is_overdue
+            or self._is_requested
             or (self._is_disk_full and self._has_rows and now - self._begun_at >= FULL_DISK_MS)
         )
         if not due or self._wanted:
             return
         self._wanted = True
-        self._is_overdue = self._has_rows = False
+        self.started += 1
+        self._is_overdue = self._has_rows = self._is_requested = False
         self._begun_at = now
         self._log_bytes = self._log_entries = 0
         noted = {
@@ -141,6 +150,7 @@ class Checkpoints:
         Skip replicas that were removed meanwhile or that switched to a snapshot in another space.
         """
         self._wanted = False
+        self.finished += 1
         saved = [
             (replica, index)
             for group, (space, index) in noted.items()

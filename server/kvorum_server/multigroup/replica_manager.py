@@ -3,7 +3,6 @@
 The main entry point is ``effects = manager.turn(now, events)``. One such call is a *turn*.
 """
 
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
@@ -17,6 +16,8 @@ from kvorum_server.events import (
     BackpressureOff,
     BackpressureOn,
     Bootstrapped,
+    CheckpointRequested,
+    CleanupRequested,
     Disconnected,
     Effects,
     Event,
@@ -39,6 +40,7 @@ from kvorum_server.multigroup.access import Access
 from kvorum_server.multigroup.checkpoints import Checkpoints
 from kvorum_server.multigroup.cluster_view import ClusterView
 from kvorum_server.multigroup.group_requests import GroupRequests
+from kvorum_server.multigroup.history_cleanup import HistoryCleanup
 from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
 from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
@@ -99,7 +101,6 @@ class ReplicaManager:
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
-        self._last_collected: GroupId = 0
         self._engine_is_behind = False
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
@@ -138,7 +139,8 @@ class ReplicaManager:
         )
         self._watches = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
-        self._checkpoints = Checkpoints(config, self.replicas)
+        self.cleanup = HistoryCleanup(self.replicas)
+        self.checkpoints = Checkpoints(config, self.replicas)
         self._skipper = TickSkipper(
             config, self._replicas, self._membership, self._group_requests, self._writes
         )
@@ -230,7 +232,7 @@ class ReplicaManager:
         self._drain(list(active), outbox)
         self._drain(self._apply(outbox), outbox)
         if len(self._overlay):
-            self._checkpoints.rows_changed()
+            self.checkpoints.rows_changed()
         self._overlay.flush()
         for replica in active:
             if replica.is_leader:
@@ -242,7 +244,7 @@ class ReplicaManager:
                 self._transfer_rows(replica, outbox)
         self._watches.serve(now, outbox)
         self._group_requests.send_responses(outbox)
-        self._checkpoints.start_when_due(now)
+        self.checkpoints.start_when_due(now)
         effects = self._effects(outbox)
         self._deactivate_idle()
         effects.again = self.has_work
@@ -369,15 +371,24 @@ class ReplicaManager:
                     replica.requests.reads.resume(event.connection)
             case Flushed():
                 self._activate_all()
-                self._checkpoints.done(event.flush, outbox)
+                self.checkpoints.done(event.flush, outbox)
             case Bootstrapped():
                 self._bootstrap(event.bootstrap, outbox)
                 self._activate_all()
             case JoinRequested():
                 self._activate_all()
                 self._membership.join_requested(event, outbox)
+            case _:
+                self._handle_control_event(event, outbox)
+
+    def _handle_control_event(self, event: Event, outbox: Outbox) -> None:
+        match event:
             case TransferRequested():
                 self._transfer(event.group, event.target)
+            case CleanupRequested():
+                self.cleanup.advance()
+            case CheckpointRequested():
+                self.checkpoints.request()
             case StateCheckRequested():
                 for replica in self._activate_all():
                     replica.state_check.request()
@@ -490,8 +501,8 @@ class ReplicaManager:
     def _effects(self, outbox: Outbox) -> Effects:
         effects = Effects()
         effects.append = self._writes.begin(outbox)
-        self._checkpoints.count(outbox.records)
-        effects.flush = self._checkpoints.begin()
+        self.checkpoints.count(outbox.records)
+        effects.flush = self.checkpoints.begin()
         outbox.into(effects)
         effects.acts = self._auditor.take()
         return effects
@@ -527,9 +538,9 @@ class ReplicaManager:
                 self._group_requests.run_deferred_requests(replica, outbox)
             if self.disk_full:
                 leave_full_disk(self._activate(replica), self.peers)
-        if self._collect_garbage():
+        if self.cleanup.advance():
             self._skipper.stay_awake()
-        self._checkpoints.check_logs(disk_full=self.disk_full)
+        self.checkpoints.check_logs(disk_full=self.disk_full)
         if self.stopping:
             self._hand_over()
         else:
@@ -539,19 +550,6 @@ class ReplicaManager:
             for group, replica in list(self._active.items()):
                 if self.replicas.get(group) is not replica:
                     del self._active[group]
-
-    def _collect_garbage(self) -> bool:
-        """Delete a limited number of compacted key versions in one group. Return False if none
-        remain.
-        """
-        groups = sorted(self.replicas)
-        last = bisect_right(groups, self._last_collected)
-        for group in groups[last:] + groups[:last]:
-            self._last_collected = group
-            replica = self.replicas[group]
-            if not replica.consensus.rebuilding and replica.machine.collect_garbage():
-                return True
-        return False
 
     def _transfer(self, group: GroupId, target: NodeId | None) -> None:
         replica = self.replicas.get(group)
@@ -592,7 +590,7 @@ class ReplicaManager:
             replica.transfers.produce(outbox)
         receiver = replica.transfers.arrived()
         if receiver is not None:
-            self._checkpoints.after_flush(
+            self.checkpoints.after_flush(
                 lambda outbox: self._replicas.install(replica, receiver, outbox)
             )
 

@@ -29,6 +29,7 @@ from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
+from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.compilation import compilation_warning
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.discovery.members import view_of
@@ -56,7 +57,7 @@ from kvorum_server.node.local_member import LocalMember, named_others
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps
 from kvorum_server.node.node_core import NodeCore
-from kvorum_server.node.routes import Server, shared_handlers, tls_policy_of
+from kvorum_server.node.routes import Server, download, shared_handlers, tls_policy_of
 from kvorum_server.node.shutdown import hand_over
 from kvorum_server.node.slow_requests import SlowRequests
 from kvorum_server.node.state_opening import open_directory, record_corruption
@@ -149,6 +150,7 @@ class Node:
             )
             self._peers.streams = self.core.peers
             resources.callback(self._stop_ticking)
+            self._start_reclaim_service(resources, opened, engine)
             server = await self._serve(resources)
             if self.config.discovery_srv and not is_lost:
                 resources.callback(self._start_search().cancel)
@@ -222,6 +224,7 @@ class Node:
             logins=logins,
             tasks=tasks,
             status=lambda: node_status(self),
+            reclaims=self._reclaims,
         )
         http = self._make_http(guard, logins)
         self._server = server = Server(
@@ -251,6 +254,19 @@ class Node:
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
 
+    def _start_reclaim_service(
+        self, resources: contextlib.ExitStack, opened: OpenLog, engine: RocksEngine
+    ) -> None:
+        self._reclaims = ReclaimService(
+            manager=self.core.manager,
+            engine=engine,
+            post=self.core.post,
+            free_bytes=opened.disk.free_bytes,
+            log_bytes=lambda: opened.log.disk_bytes,
+            fail=self._fail,
+        )
+        resources.callback(self._reclaims.close)
+
     def _make_handlers(self, logins: Logins) -> dict[str, Handler]:
         core, manager = self.core, self.core.manager
         cluster = ClusterCalls(
@@ -266,7 +282,8 @@ class Node:
             fail=self._fail,
         )
         clients = ClientCalls(core.sessions, core.watches, self._fail)
-        return shared_handlers(clients, cluster, self._peers, backups, logins)
+        handlers = shared_handlers(clients, cluster, self._peers, backups, logins)
+        return {**handlers, "Cluster/Reclaim": download(self._reclaims.serve)}
 
     def _make_tls_policy(self, guard: CallGuard) -> TlsPolicy:
         return dataclasses.replace(

@@ -320,8 +320,7 @@ class RocksEngine:
             was_compacting = self._manual_compaction.cancel()
             try:
                 self._database.close()
-            except Exception as error:
-                # Cancelling has already flushed, and RocksDB rejects the binding's second flush.
+            except Exception as error:  # after a cancellation, the rows are already flushed
                 if not (was_compacting and SHUTTING_DOWN in str(error)):
                     raise _failure("close", self._directory, error) from error
 

@@ -37,6 +37,7 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "Cluster/Status": "status",
     "Cluster/TransferLeadership": "members",
     "Cluster/CompareStates": "members",
+    "Cluster/Reclaim": "members",
     "Cluster/Backup": "backup",
     "Auth/Login": NoLogin.PUBLIC,
     "Auth/WhoAmI": NoLogin.PUBLIC,

@@ -66,7 +66,11 @@ HOMES: dict[str, tuple[str, ...]] = {
     "prometheus_client": ("kvorum_server.http.metrics",),
     "pytest": ("kvorum_pytest",),
     "rich": ("kvorum_cli",),
-    "rocksdict": ("kvorum_server.storage.cursor", "kvorum_server.storage.rocksdb"),
+    "rocksdict": (
+        "kvorum_server.storage.cursor",
+        "kvorum_server.storage.manual_compaction",
+        "kvorum_server.storage.rocksdb",
+    ),
     "structlog": ("kvorum_server.node.logs",),
     "uvloop": ("kvorum_server.__main__", "kvorum_cli.commands.load"),
 }

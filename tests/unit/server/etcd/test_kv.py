@@ -283,5 +283,5 @@ def test_tag_with_braces_is_rejected():
 
 def test_every_kv_method_but_range_stream_is_served():
     names = set(pb.DESCRIPTOR.services_by_name["KV"].methods_by_name)
-    assert names - set(kv.KvService(Config()).methods) == {"RangeStream"}
+    assert names - set(kv.KvService(Config(), reclaims=None).methods) == {"RangeStream"}
     assert api.streaming_of("etcdserverpb.KV/RangeStream") == (False, True)

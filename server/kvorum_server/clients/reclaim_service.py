@@ -1,0 +1,151 @@
+"""Returns the disk space of compacted history on request: ``Cluster.Reclaim`` and ``Defragment``.
+
+A node normally frees this space gradually. On request, it finishes deleting the compacted history,
+takes a checkpoint, and rewrites the storage engine's files in a thread. It keeps serving meanwhile.
+The work belongs to the node, so it continues if the client disconnects.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from google.protobuf.message import DecodeError
+
+from kvorum_proto.cluster_pb2 import ReclaimProgress, ReclaimRequest
+from kvorum_server.events import CheckpointRequested, CleanupRequested, Event
+from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.status import Status
+
+POLL_SECONDS = 0.01
+PROGRESS_SECONDS = 0.25
+"""The interval between progress messages, which show the client that the node is alive."""
+
+CATCH_UP_SECONDS = 30.0
+"""How long a node waits for its replicas to apply a compaction."""
+
+NO_SPACE = (
+    "the disk has too little free space to rewrite the database files; add disk space or delete "
+    "other files, then try again"
+)
+
+
+class ReclaimService:
+    """Frees the disk space of one node. Runs on the node's event loop.
+
+    `free_bytes` returns the free disk space, and `log_bytes` the size of the write-ahead log.
+    `fail` stops the node after an unexpected exception.
+    """
+
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        engine: RocksEngine,
+        post: Callable[[Event], None],
+        free_bytes: Callable[[], int],
+        log_bytes: Callable[[], int],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self._manager = manager
+        self._engine = engine
+        self._post = post
+        self._free_bytes = free_bytes
+        self._log_bytes = log_bytes
+        self._fail = fail
+        self._running = asyncio.Lock()
+        self._runs: set[asyncio.Task[str]] = set()
+        self._next_run: asyncio.Task[str] | None = None
+
+    async def serve(self, request: bytes, context: ServicerContext) -> None:
+        """Serve ``Cluster.Reclaim``: free the space, and send progress messages until then."""
+        try:
+            revisions = ReclaimRequest.FromString(request).compacted_revisions
+        except DecodeError as error:
+            reason = f"the request is not a valid ReclaimRequest message: {error}"
+            await context.abort(Status.INVALID_ARGUMENT, reason)
+        progress = ReclaimProgress(bytes_before=self._disk_bytes())
+        work = asyncio.ensure_future(self.reclaim(revisions))
+        try:
+            while not progress.done:
+                await asyncio.wait((work,), timeout=PROGRESS_SECONDS)
+                progress.bytes_now = self._disk_bytes()
+                if work.done():
+                    held = self._engine.stats().disk_bytes - self._engine.data_size().file_bytes
+                    progress.done, progress.error = True, work.result()
+                    progress.bytes_held = max(0, held)
+                await context.write(progress.SerializeToString())
+        finally:
+            work.cancel()
+
+    async def reclaim(self, revisions: Mapping[int, int]) -> str:
+        """Free the space of all compacted history. Return an error message, or "" on success.
+
+        `revisions` maps groups to compacted revisions that their replicas must apply first.
+        """
+        if error := await self._catch_up(revisions):
+            return error
+        # A run that has already started may have missed the caller's compaction. All callers that
+        # arrive during a run therefore share the next one.
+        if self._next_run is None:
+            self._next_run = asyncio.create_task(self._run())
+            self._runs.add(self._next_run)
+            self._next_run.add_done_callback(self._run_ended)
+        return await asyncio.shield(self._next_run)
+
+    async def delete_history(self, revisions: Mapping[int, int]) -> str:
+        """Wait until the rows of all compacted history are deleted, without rewriting any files.
+
+        The argument and the result are those of :meth:`reclaim`.
+        """
+        if error := await self._catch_up(revisions):
+            return error
+        finished = self._manager.cleanup.finished
+        while self._manager.cleanup.finished == finished:
+            self._post(CleanupRequested())
+            await asyncio.sleep(POLL_SECONDS)
+        return ""
+
+    def close(self) -> None:
+        """Cancel all runs. Closing the storage engine stops the thread that rewrites the files."""
+        for run in self._runs:
+            run.cancel()
+
+    async def _catch_up(self, revisions: Mapping[int, int]) -> str:
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + CATCH_UP_SECONDS
+        while behind := [
+            group
+            for group, replica in self._manager.replicas.items()
+            if not replica.consensus.rebuilding
+            and replica.machine.status().compacted_revision < revisions.get(group, 0)
+        ]:
+            if loop.time() >= deadline:
+                return (
+                    f"the node's replica of partition {behind[0]} did not apply the compaction "
+                    f"within {CATCH_UP_SECONDS:g} s; try again when 'kvorum status' shows no lag"
+                )
+            await asyncio.sleep(POLL_SECONDS)
+        return ""
+
+    async def _run(self) -> str:
+        async with self._running:
+            self._next_run = None
+            await self.delete_history({})
+            checkpoints = self._manager.checkpoints
+            started = checkpoints.started
+            self._post(CheckpointRequested())
+            while checkpoints.finished <= started:
+                if not self._engine.can_flush(self._free_bytes()):
+                    return NO_SPACE
+                await asyncio.sleep(POLL_SECONDS)
+            is_complete = await asyncio.to_thread(self._engine.compact, self._free_bytes)
+            return "" if is_complete else NO_SPACE
+
+    def _run_ended(self, run: "asyncio.Task[str]") -> None:
+        self._runs.discard(run)
+        if not run.cancelled() and (error := run.exception()) is not None:
+            self._fail(error)
+
+    def _disk_bytes(self) -> int:
+        return self._log_bytes() + self._engine.stats().disk_bytes

@@ -1,0 +1,29 @@
+"""Deletes the compacted history of a node's replicas, one batch at a time."""
+
+from bisect import bisect_right
+from collections.abc import Mapping
+
+from kvorum_server.replica.replica import Replica
+from kvorum_server.types import GroupId
+
+
+class HistoryCleanup:
+    """Gives each of `replicas` in turn the chance to delete a batch of compacted history."""
+
+    def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:
+        self._replicas = replicas
+        self._last_group: GroupId = 0
+        self.finished = 0
+        """The number of calls of ``advance`` after which no compacted history was left."""
+
+    def advance(self) -> bool:
+        """Delete a limited number of compacted key versions. Return False if none remain."""
+        groups = sorted(self._replicas)
+        last = bisect_right(groups, self._last_group)
+        for group in groups[last:] + groups[:last]:
+            self._last_group = group
+            replica = self._replicas[group]
+            if not replica.consensus.rebuilding and replica.machine.collect_garbage():
+                return True
+        self.finished += 1
+        return False
