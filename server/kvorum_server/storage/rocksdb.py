@@ -124,7 +124,7 @@ class RocksEngine:
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
         self._flushing = threading.Lock()
-        self._manual_compaction = ManualCompaction(self._database, self._set_options)
+        self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
         self._writes = 0
         self._closed = False
@@ -235,8 +235,7 @@ class RocksEngine:
         if self._is_out_of_space:
             level_0 = 0  # compaction is waiting for space; do not block writes that free some
         return EngineStats(
-            disk_bytes=(number("rocksdb.total-sst-files-size") or 0)
-            + (number("rocksdb.total-blob-file-size") or 0),
+            disk_bytes=number("rocksdb.total-sst-files-size") or 0,
             memory_bytes=(number("rocksdb.size-all-mem-tables") or 0)
             + (number("rocksdb.block-cache-usage") or 0)
             + (number("rocksdb.estimate-table-readers-mem") or 0),
@@ -247,9 +246,8 @@ class RocksEngine:
 
     def data_size(self) -> DataSize:
         """Return the size of the current database files, and of the rows that await a flush."""
-        number = self._database.property_int_value
-        tables, blobs = number("rocksdb.live-sst-files-size"), number("rocksdb.live-blob-file-size")
-        return DataSize((tables or 0) + (blobs or 0), self._memory_bytes())
+        file_bytes = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
+        return DataSize(file_bytes, self._memory_bytes())
 
     def usable_bytes(self, free_bytes: int) -> int:
         """Return how many of `free_bytes` new rows may use, after reserving compaction space.

@@ -18,8 +18,8 @@ KEPT = dict.fromkeys(KEYS[:128], VALUE)
 KEPT_BYTES = len(KEPT) * len(VALUE)
 
 
-@pytest.fixture(params=["tables", "blobs"])
-def engine(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RocksEngine]:
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[RocksEngine]:
     """An engine with eight files that each cover all keys, and in which half the rows are dead."""
     engine = RocksEngine(tmp_path, Config())
     engine._set_options(
@@ -27,9 +27,6 @@ def engine(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RocksEngi
             "disable_auto_compactions": "true",
             "compression": "kNoCompression",
             "target_file_size_base": str(128 * KIB),
-            "enable_blob_files": str(request.param == "blobs").lower(),
-            "enable_blob_garbage_collection": "true",
-            "min_blob_size": str(KIB),
         }
     )
     for first in range(8):
