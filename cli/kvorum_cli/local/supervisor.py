@@ -312,8 +312,8 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     """
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
     place = f"data {cluster.directory}"
-    if statuses:
-        first = headline(statuses[0], place)
+    if informed := [status for status in statuses if status.partitions]:
+        first = headline(informed[0], place)
     else:
         first = f"kvorum {__version__} · {len(views)} nodes · {place}"
     parts: list[RenderableType] = [Text(first, style="bold"), node_table(views)]

@@ -386,11 +386,14 @@ def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:
     assert f"up --detach --data {tmp_path}" in shown[3]
 
 
-def test_cluster_is_not_serving_until_every_node_knows_the_partitions() -> None:
+def test_cluster_is_not_serving_until_every_node_knows_the_partitions(tmp_path: Path) -> None:
     ready = NodeView("n1", "127.0.0.1:7400", NODE)
     early = NodeView("n2", "127.0.0.1:7401", replace(NODE, partitions=()))
     assert supervisor.serves([ready])
     assert not supervisor.serves([early, ready])
+    cluster = LocalCluster(tmp_path, Wanted(nodes=2).manifest())
+    assert "1 partition ·" in str(supervisor.cluster_parts(cluster, [early, ready])[0])
+    assert "0 partitions" not in str(supervisor.cluster_parts(cluster, [early])[0])
 
 
 def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
