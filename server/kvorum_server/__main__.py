@@ -34,7 +34,7 @@ def main() -> None:
     # RocksDB has no option for file modes, and its files hold the values and the token key.
     os.umask(0o077)
     if len(sys.argv) > 1 and sys.argv[1] in offline.TOOLS:
-        _require_extra()
+        _prepare_process()
         _exit_on_termination()
         sys.exit(offline.run(sys.argv[1], sys.argv[2:]))
     warnings: list[str] = []
@@ -42,14 +42,19 @@ def main() -> None:
         config = load(sys.argv[1:], os.environ, warnings.append)
     except ConfigError as error:
         sys.exit(_report_error(error, 2))
-    _require_extra()
+    _prepare_process()
     sys.exit(serve(config, warnings))
 
 
-def _require_extra() -> None:
-    """Exit with an error if the server's dependencies (`kvorum[server]`) are not installed."""
+def _prepare_process() -> None:
+    """Raise the limit on open files. Exit with an error if the server cannot run on this system, or
+    if its dependencies (`kvorum[server]`) are not installed.
+    """
     if problem := installation_problem():
         sys.exit(_report_error(problem, 1))
+    from kvorum_server.transport.open_files import raise_open_file_limit  # needs a Unix system
+
+    raise_open_file_limit()
 
 
 def _exit_on_termination() -> None:
@@ -71,6 +76,7 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     from kvorum_server.node import limits
     from kvorum_server.node.logs import configure, get_logger
     from kvorum_server.node.node import Node
+    from kvorum_server.transport.open_files import FileBudget
 
     configure(config)
     for warning in warnings:
@@ -78,6 +84,8 @@ def serve(config: Config, warnings: Sequence[str] = ()) -> int:
     config, notes = limits.make_consistent(config)
     for note in notes:
         get_logger().warning("limit changed", node=config.name, reason=note)
+    if reason := FileBudget.of(config).warning(config.client_connections_max):
+        get_logger().warning("low open file limit", node=config.name, reason=reason)
     # A completed fsync must acquire the GIL from the busy event loop. That takes 6 ms with Python's
     # default interval of 5 ms.
     sys.setswitchinterval(config.switch_interval_us / 1_000_000)

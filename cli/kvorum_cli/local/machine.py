@@ -83,10 +83,11 @@ def _file_limit_findings() -> Iterator[Finding]:
         return
     import resource  # Windows does not have this module
 
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    if limit < FILES_MIN:
+    # A node raises its soft limit to the hard limit, so only the hard limit matters.
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    if limit != resource.RLIM_INFINITY and limit < FILES_MIN:
         yield (
             "warning",
-            f"the open file limit of this shell is only {limit:,}",
-            f"raise LimitNOFILE or 'ulimit -n' to {FILES_MIN:,} or more",
+            f"the hard limit on open files in this shell is only {limit:,}",
+            f"raise LimitNOFILE or 'ulimit -Hn' to {FILES_MIN:,} or more",
         )

@@ -14,6 +14,7 @@ from kvorum_server.clients.watch_streams import WatchStreams
 from kvorum_server.events import Reply
 from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext
+from kvorum_server.transport.rejections import Limit, Rejections
 from kvorum_server.transport.status import Status
 from kvorum_server.transport.stream_tasks import Wakeup, drive
 
@@ -22,8 +23,13 @@ class ClientCalls:
     """Serves ``KV.Session``, ``KV.Watch`` and ``KV.Execute`` on the node's event loop."""
 
     def __init__(
-        self, sessions: RequestStreams, watches: WatchStreams, fail: Callable[[BaseException], None]
+        self,
+        sessions: RequestStreams,
+        watches: WatchStreams,
+        fail: Callable[[BaseException], None],
+        rejections: Rejections | None = None,
     ) -> None:
+        self._rejections = rejections or Rejections()
         self._sessions = sessions
         self._watches = watches
         self._fail = fail
@@ -45,7 +51,7 @@ class ClientCalls:
     async def _serve(self, stream: ClientStream[Any], context: ServicerContext) -> None:
         for error in await drive(stream, context, lambda _: stream.end()):
             if isinstance(error, BadFrame | TooManyStreams):
-                await _reject(error, context)
+                await self._reject(error, context)
             if not isinstance(error, StreamBroken):
                 self._fail(error)
         if stream.auth_error is not None:
@@ -74,12 +80,13 @@ class ClientCalls:
                 )
             return stream.frame(replies)
         except (BadFrame, TooManyStreams) as error:
-            return await _reject(error, context)
+            return await self._reject(error, context)
         finally:
             stream.end()
 
-
-async def _reject(error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
-    is_full = isinstance(error, TooManyStreams)
-    code = Status.RESOURCE_EXHAUSTED if is_full else Status.INVALID_ARGUMENT
-    await context.abort(code, str(error))
+    async def _reject(self, error: BadFrame | TooManyStreams, context: ServicerContext) -> NoReturn:
+        is_full = isinstance(error, TooManyStreams)
+        if is_full:
+            self._rejections.add(Limit.CLIENT_STREAMS)
+        code = Status.RESOURCE_EXHAUSTED if is_full else Status.INVALID_ARGUMENT
+        await context.abort(code, str(error))

@@ -16,6 +16,8 @@ from kvorum_server.discovery.rate_limit import Counts, RateDecision, RateLimit
 from kvorum_server.discovery.records import ZoneView
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.listener import PortInUse
+from kvorum_server.transport.open_files import FileBudget
+from kvorum_server.transport.rejections import Limit, Rejections
 
 ZONE = Config().dns_zone
 FORMER_ZONE = "kvorum.test"
@@ -34,8 +36,14 @@ class NameServer:
     """
 
     def __init__(
-        self, config: Config, view: Callable[[], ZoneView | None], counts: Counts | None = None
+        self,
+        config: Config,
+        view: Callable[[], ZoneView | None],
+        counts: Counts | None = None,
+        rejections: Rejections | None = None,
     ) -> None:
+        self._connections_max = FileBudget.of(config).dns
+        self.rejections = rejections or Rejections()
         self._config = config
         self._view = view
         zones = (config.dns_zone, FORMER_ZONE) if config.dns_zone == ZONE else (config.dns_zone,)
@@ -82,7 +90,7 @@ class NameServer:
     @property
     def is_full(self) -> bool:
         """Whether the TCP connection limit has been reached."""
-        return len(self.connections) >= self._config.dns_connections_max
+        return len(self.connections) >= self._connections_max
 
     def answer_datagram(self, query: bytes, source: str) -> bytes | None:
         """Return the response to a UDP query, or None to drop it."""
@@ -158,7 +166,10 @@ class TcpConnection(asyncio.Protocol):
         peer = transport.get_extra_info("peername")  # None if already disconnected
         if peer:
             self._source = peer[0]
-        if not peer or self._server.is_full:
+        if not peer:
+            self.close()
+        elif self._server.is_full:
+            self._server.rejections.add(Limit.DNS_CONNECTIONS)
             self.close()
         self._server.connections.add(self)
 

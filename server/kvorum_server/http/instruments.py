@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Effects, Served, Transition
+from kvorum_server.transport.rejections import Rejections
 from kvorum_server.types import GroupId
 
 BOUNDS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -58,6 +59,7 @@ class Instruments:
         """Requests by operation and outcome, ``ok`` or ``refused``."""
         self.refusals: Counter[int] = Counter()
         """Rejections by error code, including requests that were rejected without being decoded."""
+        self.rejected_connections = Rejections()
         self.turns = Histogram()
         self.commits = Histogram()
         """Time on the leader from creating a log entry to committing it."""

@@ -21,6 +21,7 @@ from kvorum_proto.cluster_pb2 import GroupStatus, StatusResponse
 from kvorum_proto.command_pb2 import ErrorCode
 from kvorum_server.http.instruments import Histogram, Instruments
 from kvorum_server.http.probes import Check
+from kvorum_server.transport.rejections import Limit
 from kvorum_server.types import CATALOG_GROUP
 
 
@@ -92,6 +93,14 @@ def _request_metrics(instruments: Instruments) -> Iterator[Metric]:
         if code:
             refusals.add_metric((name.lower(),), instruments.refusals[code])
     yield refusals
+    rejected = CounterMetricFamily(
+        "kvorum_connections_rejected",
+        "Incoming connections that were rejected or closed, by the limit that was reached.",
+        labels=("limit",),
+    )
+    for limit in Limit:
+        rejected.add_metric((limit.name.lower(),), instruments.rejected_connections.counts[limit])
+    yield rejected
 
 
 def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterator[Metric]:

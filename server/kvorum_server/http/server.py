@@ -20,6 +20,8 @@ from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
 from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
+from kvorum_server.transport.rejections import Limit, Rejections
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
@@ -110,7 +112,9 @@ class HttpServer:
         log: OperatorLog,
         authorize: Authorize,
         logins: Logins,
+        rejections: Rejections | None = None,
     ) -> None:
+        self._rejections = rejections or Rejections()
         self._authorize_path = authorize
         self._logins = logins
         self._checks = checks
@@ -124,9 +128,9 @@ class HttpServer:
         self._main_protocol: Callable[[], asyncio.Protocol]
         self._probe_listener: asyncio.Server | None = None
 
-    async def start(self, probe_address: str = "") -> None:
+    async def start(self, probe_address: str = "", files_max: int = PROBE_PORT_FILES_MAX) -> None:
         """Start serving HTTP on the node's main port. If `probe_address` is not empty, also serve
-        the health checks on that address.
+        the health checks on that address, with at most `files_max` connections.
 
         Raise StorageError if the address cannot be bound.
         """
@@ -134,7 +138,9 @@ class HttpServer:
         if not probe_address:
             return
         probe_protocol = await self._run(self._probes())
-        unauthenticated = UnauthenticatedConnections(files_max=CONNECTIONS_MAX)
+        unauthenticated = UnauthenticatedConnections(
+            files_max=files_max, rejections=self._rejections
+        )
         try:
             self._probe_listener = await asyncio.get_running_loop().create_server(
                 lambda: ProbePortProtocol(probe_protocol(), unauthenticated),
@@ -203,7 +209,14 @@ class HttpServer:
         self._runners.append(runner)
         server = runner.server
         assert server is not None
-        return lambda: server() if connections() < CONNECTIONS_MAX else OverLimitProtocol()
+
+        def new_protocol() -> asyncio.Protocol:
+            if connections() < CONNECTIONS_MAX:
+                return server()
+            self._rejections.add(Limit.HTTP_CONNECTIONS)
+            return OverLimitProtocol()
+
+        return new_protocol
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:

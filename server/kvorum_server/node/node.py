@@ -72,6 +72,7 @@ from kvorum_server.transport.call_guard import AuditWriter, CallGuard
 from kvorum_server.transport.framed_calls import Handler
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.node_tls import NodeDialler, open_tls
+from kvorum_server.transport.open_files import FileBudget
 from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
@@ -92,6 +93,7 @@ class Node:
         """Set by `run` once the startup checks have passed."""
         self._log = get_logger().bind(node=config.name)
         self._instruments = Instruments()
+        self._rejections = self._instruments.rejected_connections
         self._slow_requests = SlowRequests(config.slow_request_ms / 1000, self._log)
         self._started = time.monotonic()
         self._stopped: asyncio.Future[int]
@@ -239,9 +241,10 @@ class Node:
             replies=core.clients.replies,
             tasks=tasks,
             fail=self._fail,
+            rejections=self._rejections,
         )
         await self._start_dns(resources)
-        await http.start(self.config.http_listen)
+        await http.start(self.config.http_listen, FileBudget.of(self.config).probes)
         await server.start()
         gc.collect()
         gc.freeze()
@@ -281,7 +284,7 @@ class Node:
             complete=lambda group: self.last_backups.note(group, time.time()),
             fail=self._fail,
         )
-        clients = ClientCalls(core.sessions, core.watches, self._fail)
+        clients = ClientCalls(core.sessions, core.watches, self._fail, self._rejections)
         handlers = shared_handlers(clients, cluster, self._peers, backups, logins)
         return {**handlers, "Cluster/Reclaim": download(self._reclaims.serve)}
 
@@ -300,7 +303,7 @@ class Node:
         self.dns_counts = Counts()
         if self.config.dns_listen:
             name_server = NameServer(
-                self.config, lambda: view_of(self.core.manager), self.dns_counts
+                self.config, lambda: view_of(self.core.manager), self.dns_counts, self._rejections
             )
             resources.callback(name_server.close)
             await name_server.start()
@@ -327,6 +330,7 @@ class Node:
             log=self._log,
             authorize=guard.authorize,
             logins=logins,
+            rejections=self._rejections,
         )
 
     def _open_audit_log(self, resources: contextlib.ExitStack) -> AuditWriter:
@@ -527,6 +531,7 @@ class Node:
     def _check_directory(self) -> None:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
+        self._rejections.log_new(self._log, now)
         manager = self.core.manager
         self.absences.update(manager.peers, now)
         manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))

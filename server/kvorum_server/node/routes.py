@@ -30,7 +30,10 @@ from kvorum_server.transport.http2.router import PACKAGE, Method
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import TaskCall, Tasks
 from kvorum_server.transport.listener import Listener
+from kvorum_server.transport.open_files import FileBudget
+from kvorum_server.transport.rejections import Rejections
 from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 
 SERVICES = tuple(
     service.full_name
@@ -105,6 +108,7 @@ class Server:
         replies: ReplyBudget,
         tasks: Tasks,
         fail: Callable[[BaseException], None],
+        rejections: Rejections | None = None,
     ) -> None:
         self._config = config
         self._http = http
@@ -130,6 +134,9 @@ class Server:
             http2=self.http2,
             http=http.protocol,
             frame_bytes_max=PEER_MESSAGE_BYTES_MAX,
+            unauthenticated=UnauthenticatedConnections(
+                files_max=FileBudget.of(config).main, rejections=rejections
+            ),
             fail=fail,
             tls=tls,
             authorize=guard.authorize,

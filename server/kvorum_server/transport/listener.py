@@ -11,7 +11,6 @@ Handlers work the same for frames and gRPC, including the status of an aborted c
 import asyncio
 import contextlib
 import errno
-import resource
 import socket
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
@@ -27,10 +26,7 @@ from kvorum_server.transport.framed_calls import FrameServer, Handler
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
 from kvorum_server.transport.tls_policy import TlsPolicy
-from kvorum_server.transport.unauthenticated import (
-    UnauthenticatedConnections,
-    files_for_connections,
-)
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 
 BACKLOG = 1024
 """The length of the kernel's accept queue."""
@@ -67,7 +63,7 @@ class Listener:
     """Accepts connections and routes each to the server for its protocol.
 
     ``handlers`` maps methods such as ``KV/Session`` to the handlers of frame streams. ``http``
-    creates the protocol for an HTTP/1.1 connection.
+    creates the protocol for an HTTP/1.1 connection. ``unauthenticated`` limits the connections.
     """
 
     def __init__(
@@ -77,6 +73,7 @@ class Listener:
         http2: Http2Server,
         http: Callable[[], asyncio.Protocol],
         frame_bytes_max: int,
+        unauthenticated: UnauthenticatedConnections,
         fail: Callable[[BaseException], None],
         tls: Tls | None = None,
         tls_policy: TlsPolicy | None = None,
@@ -96,9 +93,7 @@ class Listener:
         self._ends: set[End] = set()
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
-        self._unauthenticated = UnauthenticatedConnections(
-            files_max=files_for_connections(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-        )
+        self._unauthenticated = unauthenticated
 
     async def start(self, address: str) -> None:
         """Start accepting connections. Raise PortInUse if `address` cannot be bound."""

@@ -11,10 +11,10 @@ import ipaddress
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from kvorum_server.transport.rejections import Limit, Rejections
+
 UNAUTHENTICATED_MAX = 256
 UNAUTHENTICATED_BYTES_MAX = 64 << 20
-FILES_RESERVED = 400
-"""File descriptors reserved for the log, the state and outgoing streams."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,7 +37,8 @@ class UnauthenticatedConnections:
     :meth:`buffer` return the unauthenticated connections that must be closed to stay within the
     limits.
 
-    An evicted connection is no longer tracked, and the caller must close it.
+    An evicted connection is no longer tracked, and the caller must close it. Evictions are counted
+    in ``rejections``.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class UnauthenticatedConnections:
         files_max: int,
         count_max: int = UNAUTHENTICATED_MAX,
         bytes_max: int = UNAUTHENTICATED_BYTES_MAX,
+        rejections: Rejections | None = None,
     ) -> None:
+        self._rejections = rejections or Rejections()
         self._files_max = files_max
         self._client_files_max = files_max - min(count_max, files_max // 4)
         """The rest is reserved for new connections, such as peers, probes and administrators."""
@@ -126,6 +129,8 @@ class UnauthenticatedConnections:
             else:
                 largest = max(self._networks, key=lambda network: len(self._networks[network]))
                 victim = next(iter(self._networks[largest]))
+            lacks_files = self.files > self._files_max
+            self._rejections.add(Limit.OPEN_FILES if lacks_files else Limit.PENDING_CONNECTIONS)
             self.leave(victim)
             evicted.append(victim)
         return evicted
@@ -133,16 +138,6 @@ class UnauthenticatedConnections:
 
 def _buffered_bytes(group: dict[UnauthenticatedConnection, None]) -> int:
     return sum(connection.buffered_bytes for connection in group)
-
-
-def files_for_connections(open_files_max: int) -> int:
-    """Return how many file descriptors connections may use, if the process may open
-    `open_files_max` files in total.
-
-    >>> files_for_connections(1024), files_for_connections(100)
-    (624, 50)
-    """
-    return max(open_files_max - FILES_RESERVED, open_files_max // 2)
 
 
 def network_of(host: str) -> str:

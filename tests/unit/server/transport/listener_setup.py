@@ -15,6 +15,7 @@ from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.tls_policy import TlsPolicy
+from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 from tests.kit.access import open_guard
 from tests.kit.cluster import free_ports
 
@@ -41,6 +42,7 @@ def new_listener(
         http2=http2,
         frame_bytes_max=MESSAGE_BYTES_MAX,
         http=asyncio.Protocol,
+        unauthenticated=UnauthenticatedConnections(files_max=1 << 16),
         tls=tls,
         tls_policy=tls_policy,
         fail=failures.append,

@@ -1,0 +1,79 @@
+"""Raises the process's limit on open files, and divides it among the node's ports."""
+
+import contextlib
+import resource
+from dataclasses import dataclass
+from typing import Self
+
+from kvorum_server.config import Config
+from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX
+
+FILES_RESERVED = 400
+"""The minimum number of file descriptors that incoming connections must leave free: 256 for
+RocksDB, and the rest for the write-ahead log, outgoing connections and closing connections.
+"""
+PROBE_PORT_FILES_MAX = 512
+LIMIT_ADVISED = 4096
+FALLBACK_LIMIT = 10_240
+"""The limit to use on macOS, which reports an unlimited hard limit but rejects that value."""
+
+
+def raise_open_file_limit() -> None:
+    """Raise this process's soft limit on open files to its hard limit, if the system allows it.
+
+    The usual soft limit of 1,024 protects programs that call ``select``. A node does not call it,
+    and starts no child process that would inherit the raised limit.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (hard, FALLBACK_LIMIT):
+        if wanted > soft:
+            with contextlib.suppress(ValueError, OSError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                return
+
+
+@dataclass(frozen=True, slots=True)
+class FileBudget:
+    """The maximum number of incoming connections on each of a node's ports. Their sum leaves file
+    descriptors free for storage.
+
+    ``limit`` is the process's limit on open files. ``main`` applies to the option ``listen``,
+    ``probes`` to ``http_listen`` and ``dns`` to ``dns_listen``.
+    """
+
+    limit: int
+    main: int
+    probes: int
+    dns: int
+
+    @classmethod
+    def of(cls, config: Config, limit: int | None = None) -> Self:
+        """Return the budget of a node that may open `limit` files. By default, use the current
+        limit of this process.
+
+        >>> FileBudget.of(Config(), 1024)
+        FileBudget(limit=1024, main=624, probes=0, dns=0)
+        >>> FileBudget.of(Config(http_listen="localhost:1", dns_listen="localhost:2"), 1024)
+        FileBudget(limit=1024, main=482, probes=78, dns=64)
+        """
+        if limit is None:
+            limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        # A higher limit has a larger reserve, because a node forwards the gRPC and HTTP requests of
+        # each user over separate connections.
+        available = max(limit - max(FILES_RESERVED, limit // 4), limit // 2)
+        share = available // 8
+        probes = min(share, PROBE_PORT_FILES_MAX) if config.http_listen else 0
+        dns = min(share, config.dns_connections_max) if config.dns_listen else 0
+        return cls(limit, available - probes - dns, probes, dns)
+
+    def warning(self, clients: int) -> str:
+        """Return a warning if the main port cannot hold `clients` client connections besides the
+        new connections that have not sent a request yet. Otherwise return an empty string.
+        """
+        if self.main >= clients + UNAUTHENTICATED_MAX:
+            return ""
+        return (
+            f"the limit of {self.limit} open files allows only {self.main} connections, which is "
+            f"too few for client_connections_max ({clients}); raise the hard limit (LimitNOFILE or "
+            f"'ulimit -Hn') to {max(LIMIT_ADVISED, 2 * clients)} or more"
+        )
