@@ -60,6 +60,7 @@ nav:
       - guide/from-etcd.md
   - Operations:
       - operate/deploy.md
+      - operate/kubernetes.md
       - operate/cluster.md
       - operate/configuration.md
       - operate/partitions.md

@@ -18,7 +18,8 @@ add() { files="$files --from-file=kvorum-certs/$1.pem --from-file=kvorum-certs/$
 number=0
 while [ "$number" -lt "$pods" ]; do
   pod=kvorum-$number
-  kvorum cert node "$pod" --force --host kvorum-any \
+  kvorum cert node "$pod" --force --host kvorum-any --host "kvorum-any.$namespace" \
+    --host "kvorum-any.$namespace.svc" --host "kvorum-any.$namespace.svc.cluster.local" \
     --host "$pod.kvorum.$namespace.svc" --host "$pod.kvorum.$namespace.svc.cluster.local" >&2
   add "$pod"
   number=$((number + 1))

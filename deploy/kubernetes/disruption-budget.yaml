@@ -1,4 +1,4 @@
-# Evict one pod at a time when machines are drained, so that the cluster keeps its quorum.
+# Evict one pod at a time during drains and upgrades, so that the cluster keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -6,5 +6,7 @@ metadata:
   labels: {app.kubernetes.io/name: kvorum}
 spec:
   maxUnavailable: 1
+  # A pod that is not ready must not block a drain. It keeps its volume when it is evicted.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app.kubernetes.io/name: kvorum}

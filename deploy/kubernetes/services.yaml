@@ -6,7 +6,7 @@ metadata:
   labels: {app.kubernetes.io/name: kvorum}
 spec:
   clusterIP: None
-  # The initial nodes must connect to each other before any of them is ready.
+  # No node is ready without a quorum, so the nodes must find each other before they are ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: kvorum}
   ports:

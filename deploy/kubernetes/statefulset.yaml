@@ -10,7 +10,12 @@ spec:
   replicas: 3
   # The bootstrap needs all initial nodes to run at the same time.
   podManagementPolicy: Parallel
-  # During an upgrade, each node gets this time to catch up before the next one is replaced.
+  # A rolling update ignores the disruption budget: it can terminate a healthy pod while another is
+  # down. After a change to the template, run upgrade.sh instead.
+  updateStrategy:
+    type: OnDelete
+    rollingUpdate: null # removes the defaults from an existing StatefulSet
+  # upgrade.sh continues only when each new pod has been ready for this time.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: kvorum}
@@ -28,16 +33,17 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # Two nodes on one machine would fail together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: kvorum}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: kvorum}
-        # Two nodes on one machine would fail together.
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {app.kubernetes.io/name: kvorum}
       containers:
@@ -49,9 +55,16 @@ spec:
           env:
             - name: KVORUM_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Empty before Kubernetes 1.33, which does not expose the zone to pods.
+            # Kubernetes copies this label from the machine by default only since 1.35. Without
+            # the label, the zone is empty.
             - name: KVORUM_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # The dashboard and the REST API reject other host names.
+            - name: KVORUM_HTTP_HOSTS
+              value: "kvorum-any,kvorum-any.$(POD_NAMESPACE),kvorum-any.$(POD_NAMESPACE).svc,\
+                kvorum-any.$(POD_NAMESPACE).svc.cluster.local"
             - name: KVORUM_DISCOVERY_SRV
               value: _kvorum._tcp.kvorum
             - name: KVORUM_DISCOVERY_NODES
@@ -71,6 +84,11 @@ spec:
           ports:
             - name: kvorum
               containerPort: 7400
+          # Keep serving until all proxies have removed this pod from kvorum-any. The `sleep` action
+          # would require Kubernetes 1.30.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           # Replaying a long log, or waiting for the other initial nodes, can take minutes.
           startupProbe:
             httpGet: {path: /livez, port: kvorum, scheme: HTTPS}

@@ -1,38 +1,56 @@
 """Run the pods of the StatefulSet as processes in an empty network namespace.
 
-``test_kubernetes.py`` runs this module. It prints the cluster's members after adding a pod.
+``test_kubernetes.py`` runs this module. It prints the cluster's members after adding a pod. The
+argument is a directory with ``POD.yaml`` for each pod: its container, with local paths.
 """
 
 import asyncio
+import re
+import ssl
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import yaml
 
+from bench.server_process import until_listening
 from kvorum import TLS, AsyncClient
 from tests.deploy.tools import run
 from tests.integration.dns_server import DnsServer
 from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, Place, eventually
 
-NAMESPACE = "default.svc.cluster.local"
-SERVICE = f"_kvorum._tcp.kvorum.{NAMESPACE}"
+NAMESPACE = "storage"
+DOMAIN = f"{NAMESPACE}.svc.cluster.local"
+SERVICE = f"_kvorum._tcp.kvorum.{DOMAIN}"
+ANY_NODE = ("kvorum-any", *(f"kvorum-any.{one}" for one in (NAMESPACE, f"{NAMESPACE}.svc", DOMAIN)))
 DNS_HOST = "127.0.0.53"
 RESOLVER = (
-    f"nameserver {DNS_HOST}\nsearch {NAMESPACE} svc.cluster.local cluster.local\noptions ndots:5\n"
+    f"nameserver {DNS_HOST}\nsearch {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"
 )
+
+
+def expand(text: str, variables: Mapping[str, str]) -> str:
+    """Replace each ``$(NAME)`` in `text`, as Kubernetes does in arguments and variables."""
+    return re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], text)
 
 
 def environment_of(container: Mapping[str, Any], pod: str) -> dict[str, str]:
     """Return the environment that Kubernetes gives `container` on a machine without a zone."""
-    fields = {"metadata.name": pod, "metadata.labels['topology.kubernetes.io/zone']": ""}
-    return {
-        one["name"]: one["value"]
-        if "value" in one
-        else fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
-        for one in container["env"]
+    fields = {
+        "metadata.name": pod,
+        "metadata.namespace": NAMESPACE,
+        "metadata.labels['topology.kubernetes.io/zone']": "",
     }
+    variables: dict[str, str] = {}
+    for one in container["env"]:
+        variables[one["name"]] = (
+            expand(one["value"], variables)
+            if "value" in one
+            else fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+        )
+    return variables
 
 
 class Pods:
@@ -40,7 +58,6 @@ class Pods:
 
     def __init__(self, directory: Path, dns: DnsServer) -> None:
         self._directory = directory
-        self._container = yaml.safe_load((directory / "container.yaml").read_text())
         self._dns = dns
         self.nodes: list[NodeProcess] = []
 
@@ -48,43 +65,82 @@ class Pods:
         """Start the next pod."""
         number = len(self.nodes)
         name, host = f"kvorum-{number}", f"127.0.0.{number + 1}"
-        self._dns.rows[f"{name}.kvorum.{NAMESPACE}", "A"] = [host]
-        self._dns.rows.setdefault((SERVICE, "SRV"), []).append(
-            f"0 33 7400 {name}.kvorum.{NAMESPACE}."
-        )
-        variables = environment_of(self._container, name)
+        self._dns.rows[f"{name}.kvorum.{DOMAIN}", "A"] = [host]
+        self._dns.rows.setdefault((SERVICE, "SRV"), []).append(f"0 33 7400 {name}.kvorum.{DOMAIN}.")
+        container = self._container(name)
+        variables = environment_of(container, name)
         options = [
             f"--{variable.removeprefix('KVORUM_').lower().replace('_', '-')}={value}"
             for variable, value in variables.items()
-            if variable != "KVORUM_ENDPOINTS"
+            if variable.startswith("KVORUM_") and variable != "KVORUM_ENDPOINTS"
         ]
-        options += [word.replace("$(KVORUM_NAME)", name) for word in self._container["args"]]
+        options += [expand(word, variables) for word in container["args"]]
         node = NodeProcess(name, Place(f"{host}:7400"), self._directory, options)
         node.start()
         self.nodes.append(node)
         return node
 
+    async def ready(self) -> None:
+        """Wait until all pods pass their readiness probes."""
+        for node in self.nodes:
+            await until_listening(node.address)
+
+        async def are_ready() -> bool:
+            hosts = [f"{node.name}.kvorum.{DOMAIN}" for node in self.nodes]
+            return all([await self.status_of(host, "/readyz") == 200 for host in hosts])
+
+        await eventually(are_ready, "all pods are ready")
+
     def client(self) -> AsyncClient:
         """Return a client configured like `kubectl exec kvorum-0 -- kvorum`."""
-        variables = environment_of(self._container, "kvorum-0")
-        files = [variables[f"KVORUM_TLS_{file}"] for file in ("CA", "CERTIFICATE", "KEY")]
-        return AsyncClient(variables["KVORUM_ENDPOINTS"], timeout=PATIENCE_SECONDS, tls=TLS(*files))
+        endpoints = environment_of(self._container("kvorum-0"), "kvorum-0")["KVORUM_ENDPOINTS"]
+        return AsyncClient(endpoints, timeout=PATIENCE_SECONDS, tls=TLS(*self._client_files()))
+
+    def run_cli(self, *arguments: str) -> None:
+        """Run `kvorum` with the variables of kvorum-0, and assert that it succeeds."""
+        variables = environment_of(self._container("kvorum-0"), "kvorum-0")
+        settings = [f"{name}={value}" for name, value in variables.items()]
+        timeout = f"--timeout={PATIENCE_SECONDS}"
+        run("env", *settings, sys.executable, "-m", "kvorum", timeout, *arguments)
+
+    async def status_of(self, host: str, path: str) -> int:
+        """Request `path` over verified HTTPS with the administrator's certificate."""
+        ca, certificate, key = self._client_files()
+        context = ssl.create_default_context(cafile=ca)
+        context.load_cert_chain(certificate, key)
+        async with (
+            aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=context)) as http,
+            http.get(f"https://{host}:7400{path}") as response,
+        ):
+            return response.status
+
+    def _client_files(self) -> list[str]:
+        variables = environment_of(self._container("kvorum-0"), "kvorum-0")
+        return [variables[f"KVORUM_TLS_{file}"] for file in ("CA", "CERTIFICATE", "KEY")]
+
+    def _container(self, pod: str) -> Any:
+        return yaml.safe_load((self._directory / f"{pod}.yaml").read_text())
 
 
 async def bootstrap_and_grow(pods: Pods) -> list[str]:
-    """Bootstrap three pods, add a fourth, and return the member names."""
+    """Bootstrap three pods, use their services, add a fourth pod, and return the member names."""
     for _ in range(3):
         pods.add()
+    await pods.ready()
     async with pods.client() as kv:
         await kv.put("a", "1")
+        for host in ANY_NODE:
+            assert await pods.status_of(host, "/") == 200, f"the dashboard rejects {host}"
+        await asyncio.to_thread(pods.run_cli, "auth", "enable", "--admin", "admin")
         newcomer = pods.add()
-        await kv.add_member(newcomer.name, f"{newcomer.name}.kvorum.{NAMESPACE}:7400")
+        await kv.add_member(newcomer.name, f"{newcomer.name}.kvorum.{DOMAIN}:7400")
 
         async def is_member() -> bool:
             known = await kv.membership()
             return known.settled and not known.expected
 
         await eventually(is_member, "the fourth pod is a member")
+        await pods.ready()
         return sorted(member.name for member in await kv.members())
 
 
@@ -95,6 +151,7 @@ def main(directory: Path) -> None:
     resolver.write_text(RESOLVER)
     run("mount", "--bind", resolver, "/etc/resolv.conf")
     with DnsServer(DNS_HOST, 53) as dns:
+        dns.rows[f"kvorum-any.{DOMAIN}", "A"] = ["127.0.0.1"]
         pods = Pods(directory, dns)
         try:
             print(*asyncio.run(bootstrap_and_grow(pods)))

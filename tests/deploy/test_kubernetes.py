@@ -5,30 +5,53 @@ manifests define.
 """
 
 import base64
+import itertools
 import os
+import re
+import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from string import Template
 from typing import Any
 
 import kubernetes_validate  # type: ignore[import-untyped]
 import pytest
 import yaml
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from kvorum_server.config import Config
 from tests.chaos.permission import need_namespaces
-from tests.deploy.pods import environment_of
+from tests.deploy.pods import NAMESPACE, environment_of
 from tests.deploy.tools import DEPLOY, need, run
+from tests.kit.certificates import Authority
 
 KUBERNETES = DEPLOY / "kubernetes"
 OLDEST, NEWEST = "1.27", kubernetes_validate.latest_version()
+PODS = ["kvorum-0", "kvorum-1", "kvorum-2", "kvorum-3"]
+CSI_PREFIX = "csi.cert-manager.io/"
+USAGES = {
+    "server auth": ExtendedKeyUsageOID.SERVER_AUTH,
+    "client auth": ExtendedKeyUsageOID.CLIENT_AUTH,
+}
+
+
+def render(directory: Path) -> dict[tuple[str, str], Any]:
+    """Return the resources that Kustomize builds from `directory`, keyed by kind and name."""
+    need("kubectl")
+    found = yaml.safe_load_all(run("kubectl", "kustomize", directory))
+    return {(one["kind"], one["metadata"]["name"]): one for one in found}
 
 
 @pytest.fixture(scope="module")
 def resources() -> dict[tuple[str, str], Any]:
-    """Return the rendered resources, keyed by kind and name."""
-    need("kubectl")
-    found = yaml.safe_load_all(run("kubectl", "kustomize", KUBERNETES))
-    return {(one["kind"], one["metadata"]["name"]): one for one in found}
+    return render(KUBERNETES)
+
+
+@pytest.fixture(scope="module")
+def cert_manager() -> dict[tuple[str, str], Any]:
+    return render(DEPLOY / "kubernetes-cert-manager")
 
 
 @pytest.mark.parametrize("version", [OLDEST, NEWEST])
@@ -69,7 +92,7 @@ def write_secret(directory: Path) -> None:
     """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
     programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     made = subprocess.run(
-        [KUBERNETES / "certificates.sh", "4"],
+        [KUBERNETES / "certificates.sh", "4", NAMESPACE],
         cwd=directory,
         env=os.environ | {"PATH": programs},
         stdout=subprocess.PIPE,
@@ -83,22 +106,100 @@ def write_secret(directory: Path) -> None:
         (directory / "tls" / name).write_bytes(base64.b64decode(content))
 
 
-def test_pods_bootstrap_a_cluster_and_add_a_member(
-    resources: dict[tuple[str, str], Any], tmp_path: Path
-) -> None:
-    """The pods run in a private network, with their own addresses and Kubernetes DNS names."""
+def run_pods(pod: Any, directory: Path, volume_of: Callable[[str, str], Path]) -> None:
+    """Assert that pods with the specification `pod` bootstrap a cluster and add a member.
+
+    The pods run in a private network, with their own addresses and Kubernetes DNS names.
+    `volume_of` returns the directory for the name of a pod and of a TLS volume.
+    """
     need_namespaces()
-    (container,) = resources["StatefulSet", "kvorum"]["spec"]["template"]["spec"]["containers"]
-    write_secret(tmp_path)
-    text = yaml.safe_dump(container).replace("/tls/", f"{tmp_path}/tls/")
-    (tmp_path / "container.yaml").write_text(text)
+    (container,) = pod["containers"]
+    mounts = {one["mountPath"]: one["name"] for one in container["volumeMounts"]}
+    for name in PODS:
+        paths = {path: volume_of(name, one) for path, one in mounts.items() if "tls" in one}
+        text = yaml.safe_dump(container)
+        for path, local in paths.items():
+            text = re.sub(f"(?<=[ =]){path}/", f"{local}/", text)
+        (directory / f"{name}.yaml").write_text(text)
     alone = ["unshare", "--net", "--mount", "--propagation", "private"]
     done = subprocess.run(
-        [*alone, sys.executable, "-m", "tests.deploy.pods", str(tmp_path)],
+        [*alone, sys.executable, "-m", "tests.deploy.pods", str(directory)],
         cwd=DEPLOY.parent,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
         check=False,
     )
-    assert done.stdout.splitlines()[-1:] == ["kvorum-0 kvorum-1 kvorum-2 kvorum-3"], done.stdout
+    assert done.stdout.splitlines()[-1:] == [" ".join(PODS)], done.stdout
+
+
+def test_pods_bootstrap_a_cluster_and_add_a_member(
+    resources: dict[tuple[str, str], Any], tmp_path: Path
+) -> None:
+    write_secret(tmp_path)
+    pod = resources["StatefulSet", "kvorum"]["spec"]["template"]["spec"]
+    run_pods(pod, tmp_path, lambda _pod, volume: tmp_path / volume)
+
+
+def write_csi_volume(authority: Authority, volume: Any, pod: str, directory: Path) -> None:
+    """Write the files that cert-manager's CSI driver would put in `volume` for `pod`."""
+    attributes = {
+        name.removeprefix(CSI_PREFIX): Template(value).substitute(
+            POD_NAME=pod, POD_NAMESPACE=NAMESPACE
+        )
+        for name, value in volume["csi"]["volumeAttributes"].items()
+    }
+    hosts = f"{attributes.get('dns-names', '')},{attributes.get('ip-sans', '')}".split(",")
+    usages = [USAGES[one] for one in attributes["key-usages"].split(",") if one in USAGES]
+    files = authority.issue("csi", attributes["common-name"], [*filter(None, hosts)], usages, 90)
+    directory.mkdir(parents=True)
+    for source, name in (
+        (files.ca, "ca.crt"),
+        (files.certificate, "tls.crt"),
+        (files.key, "tls.key"),
+    ):
+        shutil.copy(source, directory / name)
+
+
+def test_pods_run_with_certificates_of_the_cert_manager_overlay(
+    cert_manager: dict[tuple[str, str], Any], tmp_path: Path
+) -> None:
+    pod = cert_manager["StatefulSet", "kvorum"]["spec"]["template"]["spec"]
+    authority = Authority(tmp_path / "ca")
+    for name, volume in itertools.product(PODS, pod["volumes"]):
+        if "csi" in volume:
+            write_csi_volume(authority, volume, name, tmp_path / "volumes" / name / volume["name"])
+    run_pods(pod, tmp_path, lambda name, volume: tmp_path / "volumes" / name / volume)
+
+
+def test_cert_manager_overlay_has_readable_volumes_and_a_complete_issuer(
+    cert_manager: dict[tuple[str, str], Any],
+) -> None:
+    nodes = cert_manager["StatefulSet", "kvorum"]
+    assert kubernetes_validate.validate(nodes, OLDEST, strict=True)
+    pod = nodes["spec"]["template"]["spec"]
+    volumes = [volume for volume in pod["volumes"] if volume["name"] != "tmp"]
+    assert [sorted(volume) for volume in volumes] == [["csi", "name"]] * 2
+    for volume in volumes:
+        attributes = volume["csi"]["volumeAttributes"]
+        assert attributes[f"{CSI_PREFIX}fs-group"] == str(pod["securityContext"]["runAsGroup"])
+        issuer = cert_manager["Issuer", attributes[f"{CSI_PREFIX}issuer-name"]]["spec"]
+        ca = cert_manager["Certificate", "kvorum-ca"]["spec"]
+        assert (ca["isCA"], ca["secretName"]) == (True, issuer["ca"]["secretName"])
+        assert "selfSigned" in cert_manager["Issuer", ca["issuerRef"]["name"]]["spec"]
+
+
+def test_grace_period_covers_the_pre_stop_delay_and_the_shutdown(
+    resources: dict[tuple[str, str], Any],
+) -> None:
+    pod = resources["StatefulSet", "kvorum"]["spec"]["template"]["spec"]
+    program, seconds = pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+    assert program == "sleep"
+    assert int(seconds) + Config().shutdown_grace_ms / 1000 < pod["terminationGracePeriodSeconds"]
+
+
+@pytest.mark.parametrize("arguments", [["--help"], ["one", "two"]])
+def test_upgrade_script_rejects_invalid_arguments(arguments: list[str]) -> None:
+    command = ["/bin/sh", str(KUBERNETES / "upgrade.sh"), *arguments]
+    done = subprocess.run(command, env={"PATH": ""}, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (2, "usage: upgrade.sh [NAMESPACE]\n")

@@ -105,6 +105,7 @@ class ApiClient:
         """Return whether a GET of `path` succeeds."""
         try:
             async with self.session.get(path) as response:
+                await response.read()  # so that the connection returns to the pool
                 return response.ok
         except aiohttp.ClientConnectionError:
             return False
@@ -124,7 +125,12 @@ class ApiClient:
         query = {"watch": "true", "resourceVersion": version}
         async with self.session.get(path, params=query) as response:
             await raise_for_status(response)
-            yield (json.loads(line) async for line in response.content)
+            try:
+                yield (json.loads(line) async for line in response.content)
+            finally:
+                # A graceful TLS shutdown could outlast the event loop and leak the socket.
+                if response.connection and response.connection.transport:
+                    response.connection.transport.abort()
 
 
 async def raise_for_status(response: aiohttp.ClientResponse) -> None:

@@ -45,21 +45,21 @@ class Authority:
     ) -> TlsFiles:
         """Issue a node certificate for `hosts`. It is already expired if `days` is negative."""
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-        return self._issue(file or name, name, [*hosts, node_host(name)], usages, days)
+        return self.issue(file or name, name, [*hosts, node_host(name)], usages, days)
 
     def server(self, *hosts: str) -> TlsFiles:
         """Issue a certificate for a server that is not a node."""
-        return self._issue(hosts[0], hosts[0], hosts, [ExtendedKeyUsageOID.SERVER_AUTH], 90)
+        return self.issue(hosts[0], hosts[0], hosts, [ExtendedKeyUsageOID.SERVER_AUTH], 90)
 
     def user(self, name: str, *, days: int = 90) -> TlsFiles:
         """Issue a client certificate for the user `name`."""
-        return self._issue(f"user-{name}", name, [], [ExtendedKeyUsageOID.CLIENT_AUTH], days)
+        return self.issue(f"user-{name}", name, [], [ExtendedKeyUsageOID.CLIENT_AUTH], days)
 
     def workload(self, file: str, *names: str) -> TlsFiles:
         """Return a client certificate with only these URIs or DNS names, and no common name."""
-        return self._issue(file, "", names, [ExtendedKeyUsageOID.CLIENT_AUTH], 90)
+        return self.issue(file, "", names, [ExtendedKeyUsageOID.CLIENT_AUTH], 90)
 
-    def _issue(
+    def issue(
         self,
         file: str,
         name: str,
@@ -67,6 +67,7 @@ class Authority:
         usages: list[x509.ObjectIdentifier],
         days: int,
     ) -> TlsFiles:
+        """Write `file`.pem and `file`.key, with the common name `name` and only these `hosts`."""
         key = ec.generate_private_key(ec.SECP256R1())
         builder = _begin(_name(name), self._name, key.public_key(), days).add_extension(
             x509.ExtendedKeyUsage(usages), critical=False

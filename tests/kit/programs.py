@@ -17,6 +17,8 @@ INSTALL_COMMANDS = {
     "etcdctl": "apt-get install etcd-client",
     "grpcurl": f"{CONDA} grpcurl",
     "kube-apiserver": f"{CONDA} kubernetes-server",
+    "kube-controller-manager": f"{CONDA} kubernetes-server",
+    "kube-scheduler": f"{CONDA} kubernetes-server",
     "kubectl": f"{CONDA} kubernetes-client",
     "traefik": f"{CONDA} traefik",
     "vault": f"{CONDA} vault",
