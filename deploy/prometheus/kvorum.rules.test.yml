@@ -62,6 +62,19 @@ tests:
     input_series:
       - {series: 'up{job="kvorum", instance="n1"}', values: "0x240"}
       - {series: 'up{job="postgres", instance="db"}', values: "0x240"}
+    alert_rule_test:
+      - alertname: KvorumNoLeader
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: {job: kvorum, severity: critical}
+            exp_annotations:
+              summary: No node of kvorum responds
+              description: >-
+                A group (a partition or the catalog) accepts no writes if most of its nodes are down
+                or disconnected. 'kvorum cluster status' shows which ones. Restart or reconnect
+                them. Only if they are permanently lost, recover from a survivor or restore a
+                backup.
+              manual: docs/operate/troubleshooting.md#no-leader
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 3h30m
@@ -274,6 +287,17 @@ tests:
       - {series: 'up{job="kvorum", instance="n1"}', values: "1x95 0x24"}
       - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "28800x95 stale"}
       - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "86400x95 stale"}
+    alert_rule_test:
+      - alertname: KvorumCertificateExpiresNow
+        eval_time: 9h
+        exp_alerts:
+          - exp_labels: {job: kvorum, instance: n1, certificate: node, severity: critical}
+            exp_annotations:
+              summary: A certificate of n1 (node) may have expired
+              description: >-
+                Renew it now. After it expires, clients and peers cannot connect to the node, and
+                writes stop unless the other nodes form a quorum.
+              manual: docs/operate/security.md#certificate-renewal
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 9h30m

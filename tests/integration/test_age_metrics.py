@@ -1,4 +1,4 @@
-"""The time of the last backup in the metrics and in ``kvorum doctor``, on real nodes."""
+"""The ages of the last backup and of the oldest transaction, as real nodes report them."""
 
 import asyncio
 import io
@@ -10,20 +10,23 @@ import aiohttp
 import pytest
 
 from kvorum_server.node.last_backups import BACKUPS_FILE
-from tests.kit.cluster import NodeProcess, eventually, running_cluster
+from tests.integration.test_transactions import DIES_BEFORE_IT_DECIDES
+from tests.kit.cluster import NodeProcess, Program, eventually, running_cluster
 from tests.kit.shell import Shell
 
 PARTITIONS = 2
+BACKUP = "kvorum_group_backup_timestamp_seconds"
+TRANSACTION = "kvorum_group_oldest_transaction_age_seconds"
 
 
-async def backup_times(node: NodeProcess) -> list[float]:
-    """Return the backup time of each partition from the metrics, or [] if `node` is starting."""
+async def values(node: NodeProcess, metric: str) -> list[float]:
+    """Return the value of `metric` for each group, or [] if `node` is starting."""
     try:
         async with aiohttp.request("GET", f"http://{node.address}/metrics") as response:
             page = await response.text()
     except aiohttp.ClientError:
         return []
-    pattern = r'^kvorum_group_backup_timestamp_seconds\{group="\d+"\} (\S+)$'
+    pattern = rf'^{metric}\{{group="\d+"\}} (\S+)$'
     return [float(value) for value in re.findall(pattern, page, re.MULTILINE)]
 
 
@@ -31,7 +34,7 @@ async def wait_for_backup(nodes: list[NodeProcess], since: float) -> None:
     """Wait until all `nodes` report a backup of every partition after the Unix time `since`."""
 
     async def is_known() -> bool:
-        times = [at for node in nodes for at in await backup_times(node)]
+        times = [at for node in nodes for at in await values(node, BACKUP)]
         return len(times) == len(nodes) * PARTITIONS and min(times) >= since
 
     await eventually(is_known, "the nodes report the backup")
@@ -44,7 +47,7 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
 ) -> None:
     async with running_cluster(tmp_path, options=["--partitions", str(PARTITIONS)]) as cluster:
         source, *others = cluster.nodes
-        assert set(await backup_times(source)) == {0}
+        assert set(await values(source, BACKUP)) == {0}
         since = time.time()
         async with cluster.client() as kv:
             await kv.backup(io.BytesIO(), source=source.name)
@@ -63,3 +66,19 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
     texts = " ".join(problem["text"] for problem in problems).replace(str(tmp_path), "")
     assert source.name in texts
     assert "backup" not in texts
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+async def test_age_of_an_abandoned_transaction_grows_on_all_idle_replicas(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, options=["--partitions", str(PARTITIONS)]) as cluster:
+        assert set(await values(cluster.nodes[0], TRANSACTION)) == {0}
+        with Program(cluster, DIES_BEFORE_IT_DECIDES.replace("timeout=3", "timeout=55")) as program:
+            await program.line()
+            program.kill()
+
+        async def is_old() -> bool:
+            ages = [max(await values(node, TRANSACTION), default=0) for node in cluster.nodes]
+            return all(1 < age < 100 for age in ages)
+
+        await eventually(is_old, "all nodes report the age of the transaction")
