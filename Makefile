@@ -204,6 +204,15 @@ simulate: $(INSTALLED) ## Run the simulator on SEEDS=200 seeds
 chaos: $(INSTALLED) ## Inject faults into real nodes in network namespaces; needs root (ARGS="--minutes 60 --nodes 5")
 	@$(BIN)/python -m tests.chaos $(ARGS)
 
+ifneq ($(KVORUM_COMPILE),0)
+soak: $(BUILT)
+soak: export PYTHONPATH := $(CURDIR)/$(COMPILED)
+endif
+
+.PHONY: soak
+soak: $(INSTALLED) ## Check a cluster for leaks and wrong results under an hour of load (ARGS="--minutes 10")
+	@exec $(BIN)/python -m tests.soak $(ARGS)
+
 .PHONY: campaign
 campaign: $(INSTALLED) ## Run 5,000 seeds on all cores, then every mutant (ARGS="--hours 8 --report NAME" ...)
 	@$(BIN)/python -m tests.simulator.campaign $(ARGS)

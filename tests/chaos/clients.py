@@ -169,7 +169,7 @@ async def work(
     while not stop.is_set():
         operation = workload.choose(time.monotonic_ns())
         record = await attempt(kv, workload.client, operation)
-        _learn(workload, record.outcome)
+        workload.learn(record.outcome)
         progress.count(record)
         file.write(record.line())
         pause_seconds = workload.generator.uniform(*PAUSE_SECONDS)
@@ -187,14 +187,6 @@ async def attempt(kv: kvorum.AsyncClient, client: int, operation: Operation) -> 
         text = f"{type(error).__name__}: {error}"
         return Record(client, begin, time.monotonic_ns(), operation, None, text, unknown)
     return Record(client, begin, time.monotonic_ns(), operation, outcome)
-
-
-def _learn(workload: Workload, outcome: Outcome | None) -> None:
-    """Remember the values that were read, so that some compare-and-sets succeed."""
-    seen = outcome.outcomes if isinstance(outcome, Decided) else (outcome,)
-    for part in seen:
-        if isinstance(part, Found):
-            workload.seen.update((item.key, item.value) for item in part.items)
 
 
 async def serve(endpoints: str, path: Path, first: int, workers: int, seed: int) -> None:

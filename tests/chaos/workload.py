@@ -11,10 +11,13 @@ import random
 from dataclasses import dataclass, field
 
 from tests.simulator.checks.operations import (
+    Decided,
     Delete,
+    Found,
     Get,
     Increment,
     Operation,
+    Outcome,
     Put,
     Scan,
     Transaction,
@@ -92,6 +95,13 @@ class Workload:
         if self.generator.random() < 0.1 / (1 - READS - INCREMENTS - TRANSACTIONS):
             return Put(LEDGER + b"%04d/%08d" % (self.client, self._written), self._value())
         return self._write(self._register(prefix))
+
+    def learn(self, outcome: Outcome | None) -> None:
+        """Remember the values that were read, so that some compare-and-sets succeed."""
+        parts = outcome.outcomes if isinstance(outcome, Decided) else (outcome,)
+        for part in parts:
+            if isinstance(part, Found):
+                self.seen.update((item.key, item.value) for item in part.items)
 
     def _read(self, prefix: bytes) -> Operation:
         choice = self.generator.random()

@@ -55,7 +55,13 @@ class Forked:
 
 
 class ForkServer:
-    """The process that holds the imports. Its children are killed when the tests end."""
+    """The process that holds the imports. Its children are killed when the tests end.
+
+    With `process_group` 0, it and its children do not receive Ctrl-C from the terminal.
+    """
+
+    def __init__(self, process_group: int | None = None) -> None:
+        self._process_group = process_group
 
     def __enter__(self) -> Self:
         environment = {"PYTHONPATH": os.pathsep.join(sys.path), "GRPC_VERBOSITY": "NONE"}
@@ -66,6 +72,7 @@ class ForkServer:
             stdout=subprocess.PIPE,
             text=True,
             env=os.environ | environment,
+            process_group=self._process_group,
         )
         return self
 

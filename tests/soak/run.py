@@ -1,0 +1,174 @@
+"""Execute a soak run: start the cluster and the load, follow the schedule and take samples."""
+
+import asyncio
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from pathlib import Path
+
+from tests.chaos.records import Record
+from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, python_path
+from tests.kit.fork_server import ForkServer
+from tests.simulator.checks.checkers import require
+from tests.soak.apis import USER
+from tests.soak.cluster import SoakCluster, measure_process
+from tests.soak.evidence import Note, Recorder, Sample, path_of
+
+SAMPLE_SECONDS = 3.0
+PROGRESS_SECONDS = 60.0
+
+# One node runs from the first restart to the end. The other two restart at the same offset in the
+# first and the last third, so their processes have the same age in both compared periods.
+SCHEDULE: tuple[tuple[float, str, Callable[[SoakCluster], Awaitable[None]]], ...] = (
+    (0.01, "rolling restart of all nodes", SoakCluster.restart_all),
+    (0.12, "backup", SoakCluster.back_up),
+    (0.35, "certificate renewal", SoakCluster.renew_certificates),
+    (0.40, "rolling restart of two nodes", SoakCluster.restart_two),
+    (0.50, "member replacement", SoakCluster.replace_member),
+    (0.60, "backup", SoakCluster.back_up),
+    (0.68, "rolling restart of two nodes", SoakCluster.restart_two),
+    (0.79, "backup", SoakCluster.back_up),
+    (1.00, "replica comparison", SoakCluster.compare_replicas),
+)
+"""The operations, each with the fraction of the run at which it starts."""
+
+
+async def soak(directory: Path, seconds: float) -> None:
+    """Run for at least `seconds`, and record the results and any failure in `directory`."""
+    cluster = SoakCluster(directory)
+    with Recorder(directory) as recorder, _forking_nodes():
+        failures: list[str] = []
+        try:
+            cluster.start()
+            async with cluster.admin:
+                await cluster.ready()
+                async with _running_load(cluster, directory) as load:
+                    await _Run(cluster, load, recorder, directory, seconds).execute()
+        except* Exception as errors:  # noqa: BLE001 - each one becomes a finding
+            failures += (f"{type(error).__name__}: {error}" for error in errors.exceptions)
+        finally:
+            cluster.end()
+        now = time.monotonic_ns()
+        for text in (*failures, *cluster.logged_errors()):
+            recorder.add(Note("violation", "cluster", now, now, text))
+
+
+def delete_node_data(directory: Path) -> None:
+    """Delete the data directories of the nodes, and keep their logs."""
+    for log in directory.glob("n?.log"):
+        shutil.rmtree(log.with_suffix(""), ignore_errors=True)
+
+
+@contextlib.contextmanager
+def _forking_nodes() -> Iterator[None]:
+    """Start nodes from a fork server, so that imports do not prolong the restarts."""
+    previous = NodeProcess.fork_server
+    with ForkServer(process_group=0) as fork_server:
+        NodeProcess.fork_server = fork_server
+        try:
+            yield
+        finally:
+            NodeProcess.fork_server = previous
+
+
+@contextlib.asynccontextmanager
+async def _running_load(
+    cluster: SoakCluster, directory: Path
+) -> AsyncIterator[asyncio.subprocess.Process]:
+    files = cluster.authority.user(USER)
+    arguments = [cluster.endpoints, str(directory), files.ca, files.certificate, files.key]
+    environment = {k: v for k, v in os.environ.items() if not k.startswith("KVORUM_")}
+    with (directory / "load.log").open("wb") as log:
+        load = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-m", "tests.soak.load", *arguments),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=log,
+            env=environment | {"PYTHONPATH": python_path()},
+        )
+    assert load.stdin is not None
+    assert load.stdout is not None
+    try:
+        require(bool(await load.stdout.readline()), f"the load did not start; see {log.name}")
+        yield load
+        load.stdin.close()
+        code = await asyncio.wait_for(load.wait(), 4 * PATIENCE_SECONDS)
+        require(code == 0, f"the load exited with code {code}; see {log.name}")
+    finally:
+        if load.returncode is None:
+            load.kill()
+        await load.communicate()
+
+
+class _Run:
+    def __init__(
+        self,
+        cluster: SoakCluster,
+        load: asyncio.subprocess.Process,
+        recorder: Recorder,
+        directory: Path,
+        seconds: float,
+    ) -> None:
+        self._cluster, self._load, self._recorder = cluster, load, recorder
+        self._directory, self._seconds = directory, seconds
+        self._begin_ns = time.monotonic_ns()
+        self._is_disrupted = False
+        self._memory: dict[str, float] = {}
+
+    @property
+    def _elapsed(self) -> float:
+        return (time.monotonic_ns() - self._begin_ns) / 1e9
+
+    def _print(self, text: str) -> None:
+        minutes, seconds = divmod(round(self._elapsed), 60)
+        print(f"{minutes:3}:{seconds:02}  {text}", flush=True)
+
+    async def execute(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            monitors = [group.create_task(self._sample()), group.create_task(self._show_progress())]
+            for fraction, name, operation in SCHEDULE:
+                await asyncio.sleep(fraction * self._seconds - self._elapsed)
+                begin, self._is_disrupted = time.monotonic_ns(), True
+                self._print(name)
+                await operation(self._cluster)
+                self._is_disrupted = False
+                self._recorder.add(Note("disruption", name, begin, time.monotonic_ns()))
+            for monitor in monitors:
+                monitor.cancel()
+        end_ns = self._begin_ns + round(self._seconds * 1e9)
+        self._recorder.add(Note("run", "run", self._begin_ns, end_ns))
+
+    async def _sample(self) -> None:
+        while True:
+            require(self._load.returncode is None, "the load exited unexpectedly; see load.log")
+            measured = {
+                "client": measure_process(self._load.pid),
+                "machine": {"load average": os.getloadavg()[0]},
+            }
+            for node in list(self._cluster.nodes):
+                require(
+                    node.running or self._is_disrupted or node not in self._cluster.nodes,
+                    f"{node.name} exited unexpectedly; see {node.log_path}",
+                )
+                measured[node.name] = await self._cluster.measure(node)
+            for process, metrics in measured.items():
+                for metric, value in metrics.items():
+                    self._recorder.add(Sample(time.monotonic_ns(), process, metric, value))
+                if "memory" in metrics:
+                    self._memory[process] = metrics["memory"]
+            await asyncio.sleep(SAMPLE_SECONDS)
+
+    async def _show_progress(self) -> None:
+        operations = position = 0
+        while True:
+            await asyncio.sleep(PROGRESS_SECONDS - self._elapsed % PROGRESS_SECONDS)
+            with path_of(self._directory, Record).open("rb") as history:
+                history.seek(position)
+                operations += history.read().count(b"\n")
+                position = history.tell()
+            memory = ", ".join(f"{name} {size / 2**20:.1f}" for name, size in self._memory.items())
+            self._print(f"{operations:,} operations in the history; memory in MiB: {memory}")

@@ -1,0 +1,20 @@
+"""A soak run that is too short for trends, but performs every operation on real nodes."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.soak.evidence import APIS, Evidence
+from tests.soak.run import SCHEDULE, soak
+from tests.soak.verdict import MEASURED, verdict_of
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+async def test_short_run_completes_its_schedule_without_findings(tmp_path: Path) -> None:
+    await soak(tmp_path, seconds=15)
+    evidence = Evidence.read(tmp_path)
+    assert verdict_of(evidence).findings == []
+    assert sum(note.kind == "disruption" for note in evidence.notes) == len(SCHEDULE)
+    assert {APIS[record.client] for record in evidence.history if record.outcome} == set(APIS)
+    assert {sample.metric for sample in evidence.samples} >= {metric for _, metric in MEASURED}

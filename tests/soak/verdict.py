@@ -1,0 +1,212 @@
+"""Compute the findings and the report of a soak run from its recorded evidence."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice, pairwise, zip_longest
+from statistics import median
+
+from tests.chaos.checks import check_histories, revision_of
+from tests.chaos.records import Record
+from tests.simulator.checks.operations import Put, Transaction
+from tests.soak.evidence import APIS, WORKLOADS, Event, Evidence, Note
+
+MIB = 1 << 20
+SECOND_NS = 1_000_000_000
+TRENDS_MINUTES_MIN = 5
+"""A shorter run reaches no steady state, so only its correctness is checked."""
+WARM_UP = 0.5
+"""The fraction at the start of the first and the last third that is not compared."""
+RECOVERY_NS = 10 * SECOND_NS
+"""How long a disruption lasts after its operation. Leaderships move back during this time."""
+P99_SLICES = 5
+FINDINGS_PER_CHECK_MAX = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Tolerance:
+    """The growth that a metric may show: a fraction of its first value or an amount, if larger."""
+
+    fraction: float
+    amount: float
+    unit: str = ""
+    unit_size: float = 1
+
+
+# docs/develop/testing.md gives the reason for each value.
+TOLERANCES = {
+    "memory": Tolerance(0.10, 0, "MiB", MIB),
+    "disk": Tolerance(0.25, 3 * MIB, "MiB", MIB),
+    "descriptors": Tolerance(0, 8),
+    "sessions": Tolerance(0, 8),
+    "leases": Tolerance(0, 8),
+    "watches": Tolerance(0, 8),
+    "p99": Tolerance(1.0, 5e6, "ms", 1e6),
+}
+NODE_METRICS = ("memory", "disk", "descriptors", "sessions", "leases", "watches")
+MEASURED = (
+    *((node, metric) for metric in NODE_METRICS for node in ("n1", "n2", "n3")),
+    ("client", "memory"),
+    ("client", "descriptors"),
+)
+
+Period = tuple[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The summary lines of a run and its findings. A run without findings has passed."""
+
+    summary: list[str]
+    findings: list[str]
+
+    def report(self) -> str:
+        """Return the text that is shown at the end of a run."""
+        result = f"FAILED: {len(self.findings)} findings" if self.findings else "PASSED"
+        return "\n".join([*self.summary, "", *(f"- {one}" for one in self.findings), result])
+
+
+def verdict_of(evidence: Evidence) -> Verdict:
+    """Run all checks on `evidence`."""
+    history = check_histories(evidence.history, [], None)
+    notes = evidence.notes
+    counts = Counter(note.subject for note in notes if note.kind == "success")
+    errors = [note for note in notes if note.kind == "error"]
+    summary = [
+        f"history: {history.operations:,} operations on {history.generations:,} key sets",
+        f"watches: {len(evidence.events):,} events on {len(APIS)} APIs",
+        "rounds: " + ", ".join(f"{name} {counts[name]:,}" for name in WORKLOADS),
+        f"failed requests: {len(errors)}",
+    ]
+    checks = [
+        (f"{note.subject}: {note.text}" for note in notes if note.kind == "violation"),
+        history.violations,
+        [f"the linearizability of {history.undecided} key sets is undecided"]
+        * (history.undecided > 0),
+        watch_findings(evidence.history, evidence.events),
+        (f"the workload '{name}' never succeeded" for name in WORKLOADS if not counts[name]),
+    ]
+    findings = [text for check in checks for text in islice(check, FINDINGS_PER_CHECK_MAX)]
+    run = next((note for note in notes if note.kind == "run"), None)
+    if run is None:
+        findings.append("the run ended before its schedule was complete")
+    elif run.end_ns - run.begin_ns < TRENDS_MINUTES_MIN * 60 * SECOND_NS:
+        summary.append(f"trends: not checked in runs shorter than {TRENDS_MINUTES_MIN} minutes")
+    else:
+        trends = trends_of(evidence, run)
+        summary += trends.summary
+        findings += trends.findings
+    return Verdict(summary, findings)
+
+
+# --- Watches ---
+
+
+def watch_findings(history: Sequence[Record], events: Sequence[Event]) -> Iterator[str]:
+    """Yield a message for each lost, repeated or reordered event.
+
+    Each watcher must have received every acknowledged put. Deletes, increments and writes with an
+    unknown outcome are covered by the versions of the keys and by comparing the watchers.
+    """
+    puts = [put for record in history for put in _acknowledged_puts(record)]
+    streams = {
+        api: [(e.revision, e.key, e.value, e.version) for e in events if e.api == api]
+        for api in APIS
+    }
+    for api, stream in streams.items():
+        received = {event[:3] for event in stream}
+        yield from (f"the {api} watch lost the put {put}" for put in puts if put not in received)
+        for earlier, later in pairwise(stream):
+            if later[0] < earlier[0]:
+                yield f"the {api} watch received {later} after {earlier}"
+        versions: dict[str, int] = defaultdict(int)
+        for revision, key, _, version in stream:
+            if not (version == versions[key] + 1 or version == 0 < versions[key]):
+                yield (
+                    f"the {api} watch lost or repeated an event: {key} went from version "
+                    f"{versions[key]} to {version} at revision {revision}"
+                )
+            versions[key] = version
+    for one, other in pairwise(APIS):
+        pairs = zip_longest(streams[one], streams[other])
+        if difference := next((pair for pair in pairs if pair[0] != pair[1]), None):
+            yield f"the {one} watch received {difference[0]}, but the {other} watch {difference[1]}"
+
+
+def _acknowledged_puts(record: Record) -> list[tuple[int, str, str]]:
+    revision, operation = revision_of(record), record.operation
+    parts = operation.success if isinstance(operation, Transaction) else (operation,)
+    puts = [part for part in parts if revision and isinstance(part, Put)]
+    return [(revision, put.key.decode(), put.value.decode()) for put in puts]
+
+
+# --- Trends ---
+
+
+def trends_of(evidence: Evidence, run: Note) -> Verdict:
+    """Compare the first third of `run` with the last, and find errors outside the disruptions."""
+    third = (run.end_ns - run.begin_ns) // 3
+    periods = [
+        (begin + round(WARM_UP * third), begin + third)
+        for begin in (run.begin_ns, run.end_ns - third)
+    ]
+    disruptions = [note for note in evidence.notes if note.kind == "disruption"]
+
+    def is_undisturbed(entry: Record | Note) -> bool:
+        return not any(
+            entry.begin_ns <= one.end_ns + RECOVERY_NS and one.begin_ns <= entry.end_ns
+            for one in disruptions
+        )
+
+    values = {key: [_median(evidence, *key, period) for period in periods] for key in MEASURED}
+    for client, api in enumerate(APIS):
+        calls = [one for one in evidence.history if one.client == client and is_undisturbed(one)]
+        values[api, "p99"] = [_p99(calls, period) for period in periods]
+    verdict = _compare(values)
+    load = [_median(evidence, "machine", "load average", period) or 0 for period in periods]
+    verdict.summary.append(f"{'machine load average':<24}{load[0]:>12.1f}{load[1]:>12.1f}")
+    errors = [note for note in evidence.notes if note.kind == "error" and is_undisturbed(note)]
+    verdict.findings.extend(
+        f"{note.subject} failed after {(note.end_ns - run.begin_ns) // SECOND_NS} s, outside the "
+        f"planned disruptions: {note.text}"
+        for note in errors[:FINDINGS_PER_CHECK_MAX]
+    )
+    return verdict
+
+
+def _compare(values: dict[tuple[str, str], list[float | None]]) -> Verdict:
+    summary, findings = ["", f"{'':<24}{'first third':>12}{'last third':>12}{'limit':>12}"], []
+    for (process, metric), (first, last) in values.items():
+        if first is None or last is None:
+            findings.append(f"{process} {metric} was not measured in the first or the last third")
+            continue
+        tolerance = TOLERANCES[metric]
+        limit = first + max(tolerance.fraction * first, tolerance.amount)
+        name = f"{process} {metric}" + (f" ({tolerance.unit})" if tolerance.unit else "")
+        shown = [f"{value / tolerance.unit_size:.1f}" for value in (first, last, limit)]
+        summary.append(f"{name:<24}" + "".join(f"{text:>12}" for text in shown))
+        if last > limit:
+            findings.append("{} grew from {} to {}; the limit is {}".format(name, *shown))
+    return Verdict(summary, findings)
+
+
+def _median(evidence: Evidence, process: str, metric: str, period: Period) -> float | None:
+    values = [
+        sample.value
+        for sample in evidence.samples
+        if (sample.process, sample.metric) == (process, metric)
+        and period[0] <= sample.at_ns < period[1]
+    ]
+    return median(values) if values else None
+
+
+def _p99(calls: Sequence[Record], period: Period) -> float | None:
+    """Return the median p99 of consecutive slices of `period`, which ignores a single stall."""
+    latencies = [
+        call.end_ns - call.begin_ns for call in calls if period[0] <= call.begin_ns < period[1]
+    ]
+    size = len(latencies) // P99_SLICES
+    if size < 100:
+        return None
+    slices = (sorted(latencies[number * size :][:size]) for number in range(P99_SLICES))
+    return median(one[size * 99 // 100] for one in slices)
