@@ -1,9 +1,11 @@
 """Leases on real nodes: they survive failover, and expire after a crash or disconnection."""
 
 import asyncio
+import contextlib
 import signal
 import subprocess
 import sys
+from collections.abc import Awaitable
 from pathlib import Path
 
 import pytest
@@ -12,16 +14,19 @@ from kvorum import (
     AsyncClient,
     Client,
     InvalidRequest,
+    Item,
     LeaseExists,
     LeaseLost,
     LeaseNotFound,
     LockLost,
     Put,
+    TransactionAborted,
 )
 from kvorum._io.environment import Environment
 from kvorum._kv.lease import BlockingLease
 from kvorum._kv.lease_commands import KEYS_PER_PAGE
 from kvorum._kv.lease_keeper import SHOWN_LEASE_BITS
+from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum_proto.clock import boot_time
 from tests.kit.cluster import (
     PATIENCE_SECONDS,
@@ -88,6 +93,29 @@ async def test_lease_info_lists_keys_beyond_one_page(kv: AsyncClient) -> None:
     assert info is not None
     assert sorted(info.keys) == keys
     assert await kv.revoke_lease(lease) > 0
+
+
+async def test_revoke_during_backup_returns_after_keys_are_deleted(kv: AsyncClient) -> None:
+    async def read_after(revocation: Awaitable[object], key: str) -> Item | None:
+        await revocation
+        return await kv.get(key)
+
+    async def both_are_revoked() -> bool:
+        return all(info.ending for info in await kv.leases())
+
+    granted = await kv.grant_lease(60)
+    async with kv.lease(ttl=60) as managed:
+        await kv.put("granted", "", lease=granted)
+        await kv.put("managed", "", lease=managed)
+        # On a stalled machine, the lock may expire before the block ends.
+        with contextlib.suppress(TransactionAborted):
+            async with global_read_lock(kv._caller, [1], PATIENCE_SECONDS):
+                reads = asyncio.gather(
+                    read_after(kv.revoke_lease(granted), "granted"),
+                    read_after(managed.revoke(), "managed"),
+                )
+                await eventually(both_are_revoked, "both leases are revoked")
+        assert await reads == [None, None]
 
 
 async def test_leased_keys_of_a_killed_process_expire(cluster: Cluster, kv: AsyncClient) -> None:

@@ -235,7 +235,9 @@ ACCOUNTS = Decoder("users", _accounts)
 MEMBERS = Decoder("members", _members)
 MEMBERSHIP = Decoder("members", _membership)
 LEASE_GRANT: Decoder[int] = Decoder("lease_grant", lambda result: result.lease_grant.lease)
-LEASE_REVOKE: Decoder[int] = Decoder("lease_revoke", lambda result: result.lease_revoke.deleted)
+LEASE_REVOKE: Decoder[wire.LeaseRevokeResult] = Decoder(
+    "lease_revoke", lambda result: result.lease_revoke
+)
 LEASE_KEEP_ALIVE: Decoder[Sequence[int]] = Decoder(
     "lease_keep_alive", lambda result: result.lease_keep_alive.ttl_ms
 )

@@ -13,7 +13,7 @@ from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attri
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
 from kvorum._kv.guard import LossGuard
-from kvorum._kv.lease_keeper import LeaseKeeper
+from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
@@ -103,6 +103,9 @@ class Lease:
     async def revoke(self) -> None:
         """Revoke the lease now and delete its keys. Idempotent.
 
+        If a transaction or a backup has locked a key, wait for its deletion for up to the client's
+        `timeout`.
+
         Example::
 
             async with kv.lease() as lease:
@@ -110,7 +113,9 @@ class Lease:
                 await lease.revoke()
                 assert await kv.get("worker/1") is None
         """
-        await self._leases.give_up(*self._end())
+        if groups := await self._leases.give_up(*self._end()):
+            caller = self._leases.caller
+            await wait_for_key_deletion(caller, self._id, groups, caller.seconds(None))
 
     def _end(self) -> list[KeptAliveLease]:
         """Mark this `Lease` as ended, so that it can no longer be attached to keys. Return a list

@@ -9,7 +9,7 @@ from kvorum._core.results import LEASE, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REV
 from kvorum._errors import KvorumError, LeaseNotFound
 from kvorum._io.caller import Caller, first_error, partly_applied
 from kvorum._kv.key_value import KeyValue
-from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS
+from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS, wait_for_key_deletion
 from kvorum._operations import as_int64, as_key, as_ttl_ms
 from kvorum._types import Bytes, Duration, LeaseInfo
 from kvorum_proto.command_pb2 import CommandBatch, Query, Submission
@@ -105,14 +105,16 @@ class LeaseMethods(KeyValue):
     async def revoke_lease(self, lease: int, *, timeout: Duration | None = None) -> int:
         """Revoke a lease and delete its keys.
 
+        Keys are deleted in later steps if a transaction or a backup has locked them, or if the
+        lease has thousands of keys. The call waits for these steps. If `timeout` passes first, it
+        returns normally, and the cluster still deletes the remaining keys.
+
         Args:
             lease: The id of the lease.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of keys that were deleted immediately. The rest are deleted shortly
-            afterwards: keys that a transaction or a backup has locked, and those of a lease with
-            thousands of keys.
+            The number of keys that were deleted in the first step.
 
         Raises:
             LeaseNotFound: No partition has the lease.
@@ -126,14 +128,19 @@ class LeaseMethods(KeyValue):
         """
         command = Submission()
         command.lease_revoke.lease = as_int64(lease, "lease")
-        deleted, errors = await _Broadcast(self._caller, timeout).send(command, LEASE_REVOKE)
+        request = _Broadcast(self._caller, timeout)
+        revoked, errors = await request.send(command, LEASE_REVOKE)
         if failures := [error for error in errors if not isinstance(error, LeaseNotFound)]:
             error = first_error(failures)
             problem = f"lease {lease} was revoked in only some of the partitions"
-            raise partly_applied(problem, error) if deleted else error
-        if not deleted:
+            raise partly_applied(problem, error) if revoked else error
+        if not revoked:
             raise errors[0]
-        return sum(deleted.values())
+        unfinished = [group for group, result in revoked.items() if result.ending]
+        await wait_for_key_deletion(
+            self._caller, command.lease_revoke.lease, unfinished, request.remaining()
+        )
+        return sum(result.deleted for result in revoked.values())
 
     async def lease_info(
         self, lease: int, *, of_key: Bytes | None = None, timeout: Duration | None = None
@@ -242,7 +249,8 @@ class _Broadcast:
         self._timeout = caller.seconds(timeout)
         self._deadline = asyncio.get_running_loop().time() + self._timeout
 
-    def _remaining(self) -> float:
+    def remaining(self) -> float:
+        """Return the seconds until the deadline."""
         return self._deadline - asyncio.get_running_loop().time()
 
     async def send(
@@ -276,12 +284,12 @@ class _Broadcast:
         """Revoke the lease with the id `lease` in each of `groups`. Return True if it no longer
         exists in any of them, and False if a request failed or the deadline had already passed.
         """
-        if self._remaining() <= 0:
+        if self.remaining() <= 0:
             return False
         command = Submission()
         command.lease_revoke.lease = lease
         try:
-            _, errors = await self._send(groups, command, LEASE_REVOKE, self._remaining())
+            _, errors = await self._send(groups, command, LEASE_REVOKE, self.remaining())
         except KvorumError:  # the client is closed or has too many pending calls
             return False
         return all(isinstance(error, LeaseNotFound) for error in errors)
@@ -299,7 +307,7 @@ class _Broadcast:
         query.lease.lease = lease
         route = self._caller.dispatcher.route(min(groups))
         try:
-            info, _ = await self._caller.query(route, query, LEASE, self._remaining())
+            info, _ = await self._caller.query(route, query, LEASE, self.remaining())
         except KvorumError as error:
             raise partly_applied(
                 f"lease {lease} was renewed in only some of the partitions", error

@@ -7,16 +7,17 @@ revocation is lost. No cleanup is mandatory, which makes every recipe safe to ca
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
-from kvorum._core.results import LEASE_KEEP_ALIVE, LEASE_REVOKE
+from kvorum._core.results import LEASE, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from kvorum._errors import ClientClosed, KvorumError
 from kvorum._io.caller import Caller
 from kvorum._kv.renewal import KeptAliveLease, Renewals
-from kvorum_proto.command_pb2 import CommandBatch, Submission
+from kvorum_proto.command_pb2 import CommandBatch, LeaseRevokeResult, Query, Submission
 
 POLL_SECONDS = 0.1
 """The maximum timer interval. The event loop's clock stops while the machine is suspended, so the
 keeper polls its own clock to detect leases that expired during a suspend.
 """
+DELETION_POLL_SECONDS = 0.05
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
 """Ids are random positive int64 values; collisions are negligible."""
@@ -25,6 +26,31 @@ SHOWN_LEASE_BITS = 53
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
 """The lowest id of a lease that the library renews. Such a lease exists only in the partitions that
 have its keys, and `keep_alive` recognizes it by its id."""
+
+
+async def wait_for_key_deletion(
+    caller: Caller, lease: int, groups: Iterable[int], seconds: float
+) -> None:
+    """Wait up to `seconds` until the Raft groups `groups` have deleted the keys of a revoked lease.
+
+    A revocation skips keys that a transaction or a backup has locked, and keys beyond the limit of
+    one command. The leader deletes them later.
+    """
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + seconds
+    query = Query()
+    query.lease.lease, query.lease.limit = lease, 1
+    for group in groups:
+        while (remaining := deadline - loop.time()) > 0:
+            try:
+                info, _ = await caller.query(
+                    caller.dispatcher.route(group), query, LEASE, remaining
+                )
+            except KvorumError:
+                return  # The revocation has succeeded, so it must not be reported as failed.
+            if info is None or not info.ending:
+                break
+            await asyncio.sleep(min(DELETION_POLL_SECONDS, deadline - loop.time()))
 
 
 class LeaseKeeper:
@@ -82,13 +108,15 @@ class LeaseKeeper:
         """
         return kept_lease.overdue(self.now())
 
-    def drop(self, kept_leases: Iterable[KeptAliveLease]) -> "set[asyncio.Future[int]]":
-        """Stop renewing `kept_leases` and send requests to revoke them. Return the futures of those
-        requests without awaiting them.
+    def drop(
+        self, kept_leases: Iterable[KeptAliveLease]
+    ) -> "dict[asyncio.Future[LeaseRevokeResult], int]":
+        """Stop renewing `kept_leases` and send requests to revoke them. Return the future and the
+        Raft group of each request, without waiting for the responses.
         """
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
-            future
+            future: kept_lease.group
             for kept_lease in kept
             if (future := self.revoke(kept_lease.group, kept_lease.lease)) is not None
         }
@@ -97,17 +125,27 @@ class LeaseKeeper:
         """Stop renewing a lease that its holder has already revoked."""
         self._renewals.drop(kept_lease)
 
-    async def give_up(self, *kept_leases: KeptAliveLease) -> None:
+    async def give_up(self, *kept_leases: KeptAliveLease) -> list[int]:
         """Stop renewing the leases in `kept_leases`, and revoke them. Wait until the revocation
-        requests finish or the leases have expired.
+        requests finish or the leases have expired. Return the Raft groups that reported keys
+        that they have yet to delete.
 
         Cancelling the wait does not cancel the revocations.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
-        if revoking := self.drop(kept_leases):
-            await asyncio.wait(revoking, timeout=seconds)
+        if not (revoking := self.drop(kept_leases)):
+            return []
+        await asyncio.wait(revoking, timeout=seconds)
+        return [
+            group
+            for future, group in revoking.items()
+            if future.done()
+            and not future.cancelled()
+            and future.exception() is None
+            and future.result().ending
+        ]
 
-    def revoke(self, group: int, lease: int) -> "asyncio.Future[int] | None":
+    def revoke(self, group: int, lease: int) -> "asyncio.Future[LeaseRevokeResult] | None":
         """Revoke `lease` in the background, even if it is unknown whether its grant succeeded.
 
         Return the future of the response, or None if the request cannot be sent.
