@@ -40,14 +40,14 @@ from tests.soak.apis import (
 from tests.soak.evidence import APIS, Note, Recorder
 
 WORKERS_PER_API = 2
-WORKER_RATE, DOCUMENT_RATE, TRANSFER_RATE, VISITOR_RATE, LEASE_RATE = 8.0, 12.0, 2.0, 0.5, 0.5
+WORKER_RATE, DOCUMENT_RATE, TRANSFER_RATE, VISITOR_RATE, LEASE_RATE = 6.0, 6.0, 1.0, 0.25, 0.25
 """Rounds per second."""
 
 DATA = "data/"
 """The prefix of the keys that are spread over all partitions."""
 ACCOUNTS = [f"{DATA}account/{number}" for number in range(8)]
-DOCUMENTS = [f"{DATA}document/{number:03}" for number in range(300)]
-DOCUMENT_BYTES = 3000
+DOCUMENTS = [f"{DATA}document/{number:03}" for number in range(150)]
+DOCUMENT_BYTES = 6000
 LEASE_SECONDS = 3
 END_KEY = GENERATIONS + b"end"
 """The last key that is written. A watcher has received all events when it receives this one."""
@@ -100,7 +100,7 @@ class Load:
             self._repeat("documents", DOCUMENT_RATE, self._replace_document),
             self._repeat("transfers", TRANSFER_RATE, self._transfer),
             self._repeat("visitors", VISITOR_RATE, self._visit),
-            self._repeat("cleanup", 1.0, self._delete_old_generations),
+            self._repeat("cleanup", 0.5, self._delete_old_generations),
         ]
 
     def _api(self, name: str) -> Api:

@@ -19,7 +19,7 @@ WARM_UP = 0.5
 """The fraction at the start of the first and the last third that is not compared."""
 RECOVERY_NS = 10 * SECOND_NS
 """How long a disruption lasts after its operation. Leaderships move back during this time."""
-P99_SLICES = 5
+P99_SLICES_MAX = 5
 FINDINGS_PER_CHECK_MAX = 5
 
 
@@ -205,8 +205,9 @@ def _p99(calls: Sequence[Record], period: Period) -> float | None:
     latencies = [
         call.end_ns - call.begin_ns for call in calls if period[0] <= call.begin_ns < period[1]
     ]
-    size = len(latencies) // P99_SLICES
-    if size < 100:
+    count = min(P99_SLICES_MAX, len(latencies) // 100)
+    if not count:
         return None
-    slices = (sorted(latencies[number * size :][:size]) for number in range(P99_SLICES))
+    size = len(latencies) // count
+    slices = (sorted(latencies[number * size :][:size]) for number in range(count))
     return median(one[size * 99 // 100] for one in slices)
