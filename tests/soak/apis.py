@@ -40,6 +40,7 @@ TRANSIENT_STATUSES = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.CANCELLED,
+    grpc.StatusCode.ABORTED,
 )
 TRANSIENT_ERRORS = (
     kvorum.Unavailable,

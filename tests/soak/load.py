@@ -61,7 +61,7 @@ class Load:
     ) -> None:
         self._kv, self._endpoints, self._tls, self._recorder = kv, endpoints, tls, recorder
         self._apis: list[Api] = []
-        self._stopping = False
+        self._stopping = asyncio.Event()
         self._generations_in_use: dict[int, int] = {}
         self._oldest_generation = generation_at(time.monotonic_ns())
         self._acknowledged: dict[str, bytes] = {}
@@ -80,7 +80,7 @@ class Load:
                     workers.create_task(workload)
                 print("started", flush=True)
                 await _end_of_input()
-                self._stopping = True
+                self._stopping.set()
             await self._kv.put(TAG + END_KEY, b"", **patient)
             # The events of a watcher that is still behind are reported as lost.
             for task in (await asyncio.wait(watching, timeout=PATIENCE_SECONDS))[1]:
@@ -110,14 +110,20 @@ class Load:
         self._apis.append(kind(self._endpoints, str(self._tls.ca), len(self._apis)))
         return self._apis[-1]
 
-    async def _rounds(self, rate: float) -> AsyncIterator[int]:
-        """Yield round numbers at an average of `rate` per second, without bursts after a delay."""
+    async def _rounds(
+        self, rate: float, may_stop: Callable[[], bool] = lambda: True
+    ) -> AsyncIterator[int]:
+        """Yield round numbers at an average of `rate` per second, without bursts after a delay.
+
+        Stop when the run has ended and `may_stop` returns True.
+        """
         due = time.monotonic()
         for number in itertools.count():
             yield number
             due = max(due + random.uniform(0, 2 / rate), time.monotonic())
-            await asyncio.sleep(due - time.monotonic())
-            if self._stopping:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._stopping.wait(), due - time.monotonic())
+            if self._stopping.is_set() and may_stop():
                 return
 
     # --- Operations and events that are checked after the run ---
@@ -162,8 +168,10 @@ class Load:
     async def _repeat(
         self, name: str, rate: float, step: Callable[[int], Awaitable[None]], api: Api | None = None
     ) -> None:
-        async for number in self._rounds(rate):
-            begin = time.monotonic_ns()
+        # A workload must recover from its last error before the load ends.
+        has_failed = False
+        async for number in self._rounds(rate, lambda: not has_failed):  # noqa: B023
+            begin, has_failed = time.monotonic_ns(), False
             try:
                 await step(number)
                 self._recorder.add(Note("success", name, begin, time.monotonic_ns()))
@@ -173,6 +181,7 @@ class Load:
                 )
             except REQUEST_ERRORS as error:
                 self._note_error(name, begin, error)
+                has_failed = is_transient(error)
                 if api is not None:
                     await api.disconnect()
 
@@ -247,8 +256,11 @@ class Load:
             raise
         if revokes:
             require(await _exists(api, key), f"{key!r} is missing although its lease is valid")
+            begin = time.monotonic()
             await api.revoke(lease)
-            require(not await _exists(api, key), f"{key!r} exists after its lease was revoked")
+            # A revocation waits for a key that a backup has locked only until its deadline.
+            if time.monotonic() - begin < TIMEOUT_SECONDS / 2:
+                require(not await _exists(api, key), f"{key!r} exists after its lease was revoked")
             return
         while await _exists(api, key):
             overdue = time.monotonic() - begin - ttl_seconds
