@@ -1,8 +1,8 @@
 """A compaction of the whole RocksDB database that returns the space of deleted rows immediately.
 
 RocksDB fails permanently if a compaction runs out of space, and a compaction writes its output
-before it deletes its input. The files are therefore compacted one key range at a time, in steps that
-fit in the free space.
+before it deletes its input. The files are therefore compacted one key range at a time, in steps
+that fit in the free space.
 """
 
 import threading
