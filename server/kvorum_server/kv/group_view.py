@@ -149,7 +149,7 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
     identify another client's session. Log time and term continue from their saved values.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
-    MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107)
+    MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107, format=1)
     """
     assert revision_bump > 0, "the revision bump must be positive"
     revision = revision_after(saved.revision, revision_min, revision_bump)

@@ -65,7 +65,7 @@ from kvorum_server.state_machine import (
     parse_batch,
 )
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.storage.rows import MetaRow
+from kvorum_server.storage.rows import MetaRow, rows_format
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
 
 NO_COMMAND = Rejection(
@@ -86,6 +86,7 @@ class KvMachine:
         "_admission",
         "_cleaner",
         "_config",
+        "_format",
         "_group",
         "_handlers",
         "_index",
@@ -135,6 +136,7 @@ class KvMachine:
         self._overlay = overlay
         self._config = config
         self._index, self._term, self._stamp = meta.index, meta.term, meta.stamp
+        self._format = meta.format
         self._leases = LeaseTable(space, overlay, config)
         self._versions = Versions(
             space,
@@ -248,6 +250,8 @@ class KvMachine:
             assert len(results) == len(submissions), "each submission must have one result"
             assert self._versions.revision >= revision, "the revision must not decrease"
         self._index, self._term, self._stamp = entry.index, entry.term, entry.stamp
+        # A new leader may not know the raised level yet, but the rows keep their format.
+        self._format = max(self._format, rows_format(entry.level))
         self._overlay.put(self._meta_key, self._meta().encode())
         self._retention.note(entry.stamp, self._versions.revision)
         return results
@@ -573,6 +577,7 @@ class KvMachine:
             self._stamp,
             self._versions.revision,
             self._versions.compacted_revision,
+            self._format,
         )
 
 

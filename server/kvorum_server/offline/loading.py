@@ -33,7 +33,7 @@ from kvorum_server.kv.group_view import (
 )
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import MetaRow
+from kvorum_server.storage.rows import MetaRow, rows_format
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 
 FLUSH_BYTES = 64 * MIB
@@ -217,6 +217,7 @@ class BackupLoader:
                 continue
             saved = self._saved[group] if self._is_same else farthest
             meta = restored_meta(saved, self._bump, self._revision_min)
+            meta.format = rows_format(self._reader.header.level)
             self.groups[group] = dataclasses.replace(restored, meta=meta)
             if restored.replica is not None:
                 engine.write({MetaRow.key(restored.space): meta.encode()})

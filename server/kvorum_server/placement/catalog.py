@@ -47,7 +47,7 @@ from kvorum_server.state_machine import (
     parse_batch,
 )
 from kvorum_server.storage.overlay import Overlay
-from kvorum_server.storage.rows import MetaRow, Table, table_end, table_prefix
+from kvorum_server.storage.rows import MetaRow, Table, rows_format, table_end, table_prefix
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId, NodeId
 
 _IDENTITY = struct.Struct(">Q")
@@ -109,8 +109,8 @@ class CatalogMachine:
         self._meta_key = MetaRow.key(space)
         self._level_key = self._meta_key + _LEVEL_KEY
         if overlay.get(self._meta_key) is None:
-            self._overlay.put(self._meta_key, MetaRow().encode())
             level = _first_level(bootstrap)
+            self._overlay.put(self._meta_key, MetaRow(format=rows_format(level)).encode())
             self._overlay.put(self._level_key, _LEVEL.pack(level))
             roster = Roster.from_bootstrap(bootstrap)
             for member in roster.members.values():
@@ -260,7 +260,7 @@ class CatalogMachine:
                 if error is None:
                     result.done.SetInParent()
                 results.append(result.SerializeToString())
-        self._meta = MetaRow(entry.index, entry.term, entry.stamp)
+        self._meta = MetaRow(entry.index, entry.term, entry.stamp, format=rows_format(self._level))
         self._overlay.put(self._meta_key, self._meta.encode())
         return results
 

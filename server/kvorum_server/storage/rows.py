@@ -12,8 +12,11 @@ from typing import Self
 from kvorum_server.storage.engine import SPACE_BYTES, space_prefix
 from kvorum_server.storage.errors import NewerFormat, StorageError
 
-ROWS_FORMAT = 1
+ROWS_FORMAT = 2
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
+
+FORMAT_2_LEVEL = 5
+"""The feature level from which rows have format 2."""
 
 CLEARED = b"cleared"
 """The key suffix of the row that records how far a replica has deleted compacted history.
@@ -68,6 +71,18 @@ class DamagedRows(StorageError):
         super().__init__(f"the replica state with row key prefix {space} is damaged: {reason}")
         self.space = space
         self.reason = reason
+
+
+def rows_format(level: int) -> int:
+    """Return the format number of the rows that are written at the feature level `level`.
+
+    An older release checks an entry's level only when it applies the entry. The format number stops
+    it from misreading the rows of entries that are already applied, or that a snapshot contains.
+
+    >>> rows_format(4), rows_format(5)
+    (1, 2)
+    """
+    return 2 if level >= FORMAT_2_LEVEL else 1
 
 
 def table_prefix(space: int, table: Table) -> bytes:
@@ -146,6 +161,7 @@ class MetaRow:
     stamp: int = 0
     revision: int = 0
     compacted_revision: int = 0
+    format: int = 1
 
     @staticmethod
     def key(space: int) -> bytes:
@@ -159,7 +175,7 @@ class MetaRow:
     def encode(self) -> bytes:
         """Serialize this row for storage: a format version number, followed by the fields."""
         return _META.pack(
-            ROWS_FORMAT, self.index, self.term, self.stamp, self.revision, self.compacted_revision
+            self.format, self.index, self.term, self.stamp, self.revision, self.compacted_revision
         )
 
     @classmethod
@@ -174,11 +190,12 @@ class MetaRow:
             raise NewerFormat(
                 f"the stored state of a replica (RocksDB key prefix {space})", found, ROWS_FORMAT
             )
-        if found != ROWS_FORMAT or len(row) != _META.size:
+        if found == 0 or len(row) != _META.size:
             raise DamagedRows(
                 space,
-                f"the replica's metadata is corrupt: expected storage format version {ROWS_FORMAT} "
-                f"and {_META.size} bytes, but found version {found} and {len(row)} bytes",
+                f"the replica's metadata is corrupt: expected a storage format version from 1 to "
+                f"{ROWS_FORMAT} and {_META.size} bytes, but found version {found} and "
+                f"{len(row)} bytes",
             )
         _, index, term, stamp, revision, compacted_revision = _META.unpack(row)
-        return cls(index, term, stamp, revision, compacted_revision)
+        return cls(index, term, stamp, revision, compacted_revision, found)

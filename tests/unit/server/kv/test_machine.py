@@ -430,6 +430,16 @@ def test_rows_of_newer_format_are_rejected() -> None:
         KvMachine(space=SPACE, overlay=Overlay(engine), config=Config(), group=1)
 
 
+def test_rows_have_format_2_from_the_first_entry_of_level_5_on() -> None:
+    overlay, formats = Overlay(MemoryEngine()), []
+    for index, level in enumerate([4, 5, 4], start=1):
+        machine = KvMachine(space=SPACE, overlay=overlay, config=Config(), group=1)
+        machine.apply(Entry(index, 1, EntryKind.COMMANDS, 0, level, b""))
+        overlay.flush()
+        formats.append(MetaRow.decode(SPACE, overlay.get(MetaRow.key(SPACE)) or b"").format)
+    assert formats == [1, 2, 2]
+
+
 def test_meta_row_of_wrong_size_is_corruption() -> None:
     engine = MemoryEngine()
     engine.write({MetaRow.key(SPACE): MetaRow().encode() + b"x"})
