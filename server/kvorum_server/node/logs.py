@@ -14,6 +14,24 @@ from kvorum_server.config import Config
 
 get_logger = structlog.get_logger
 
+_ESCAPES = {
+    code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
+}
+"""Control characters that the console format would print unchanged."""
+
+
+def _escape_control_characters(
+    _logger: object, _method: str, fields: structlog.typing.EventDict
+) -> structlog.typing.EventDict:
+    """Escape the control characters in `fields`, such as the zero bytes in the key of a lock.
+
+    A terminal would interpret them, and grep would treat the log as a binary file.
+    """
+    return {
+        name: value.translate(_ESCAPES) if isinstance(value, str) else value
+        for name, value in fields.items()
+    }
+
 
 def configure(config: Config) -> None:
     """Set the log format and level for the whole process."""
@@ -29,6 +47,7 @@ def configure(config: Config) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
+            *([] if config.log_format == "json" else [_escape_control_characters]),
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(

@@ -34,3 +34,9 @@ def test_line_and_newline_are_one_write(log_format: str, unbuffered: str) -> Non
     assert b"serving" in line
     if log_format == "json":
         assert json.loads(line)["address"] == "127.0.0.1:7400"
+
+
+def test_console_format_escapes_control_characters() -> None:
+    program = PROGRAM.format("console") + r'structlog.get_logger().info("slow", key="\0a\x1b[2J")'
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
+    assert done.stderr.endswith(rb"key=\x00a\x1b[2J" + b"\n")
