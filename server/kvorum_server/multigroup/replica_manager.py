@@ -526,6 +526,7 @@ class ReplicaManager:
         self._skipper.reset()
         for replica in self.replicas.values():
             replica.transfers.sharers = sending
+            replica.transfers.engine_is_behind = tick.engine_is_behind
             replica.requests.stopping = self.stopping
             replica.consensus.watched = self._watches.is_watched(replica.group)
             replica.free_bytes, replica.resume_bytes = free_bytes, resume

@@ -11,12 +11,18 @@ from collections.abc import Iterator
 
 import google_crc32c
 
-from kvorum_server.config import Config
+from kvorum_server.config import MIB, Config
 from kvorum_server.storage.engine import SPACE_BYTES, EngineSnapshot, space_prefix
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.types import ReplicaId, SnapshotChunk, SnapshotMeta
 
 RESEND_TICKS = 8
+
+BYTES_PER_EXTRA_TICK = 4 * MIB
+"""A transfer's timeout grows by one tick for this many bytes, about six seconds per GiB.
+
+A failed transfer restarts from the beginning, so a large one is worth a longer wait.
+"""
 
 META_KEY = MetaRow.key(0)[SPACE_BYTES:]
 
@@ -35,6 +41,11 @@ def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
     for key, value in rows:
         parts += (len(key).to_bytes(4, "big"), key, len(value).to_bytes(4, "big"), value)
     return int(google_crc32c.extend(checksum, b"".join(parts)))
+
+
+def size_of(rows: tuple[Row, ...]) -> int:
+    """Return the total length of the keys and values in `rows`."""
+    return sum(len(key) + len(value) for key, value in rows)
 
 
 class SnapshotSender:
@@ -57,6 +68,7 @@ class SnapshotSender:
         """The row that did not fit in the previous chunk."""
         self._checksum = 0
         self._produced = 0
+        self._acknowledged_bytes = 0
         self._unacknowledged: deque[SnapshotChunk] = deque()
         self._resend_from: int | None = None
         self._idle_ticks = 0
@@ -65,6 +77,12 @@ class SnapshotSender:
     def finished(self) -> bool:
         """Whether all chunks were sent and acknowledged."""
         return self._rows is None and not self._unacknowledged
+
+    @property
+    def timeout_ticks(self) -> int:
+        """The ticks without progress after which this transfer fails."""
+        extra_ticks = self._acknowledged_bytes // BYTES_PER_EXTRA_TICK
+        return self._config.snapshot_timeout_ticks + extra_ticks
 
     @property
     def chunks_in_flight(self) -> int:
@@ -124,7 +142,7 @@ class SnapshotSender:
         if next_number > first:
             self._idle_ticks = 0
             while self._unacknowledged and self._unacknowledged[0].number < next_number:
-                self._unacknowledged.popleft()
+                self._acknowledged_bytes += size_of(self._unacknowledged.popleft().rows)
             if self._resend_from is not None and self._resend_from < next_number:
                 self._resend_from = next_number if next_number < self._produced else None
         return True
@@ -136,7 +154,7 @@ class SnapshotSender:
         self._idle_ticks += 1
         if self._idle_ticks % RESEND_TICKS == 0 and self._unacknowledged:
             self._resend_from = self._unacknowledged[0].number
-        return self._idle_ticks < self._config.snapshot_timeout_ticks
+        return self._idle_ticks < self.timeout_ticks
 
     def close(self) -> None:
         """End this transfer: drop the unacknowledged chunks, and release the storage engine's
@@ -173,7 +191,9 @@ class SnapshotReceiver:
         self.reported = False
         self._meta_rows: tuple[Row, ...] = ()
         self._checksum = 0
-        self._idle_ticks = 0
+        self._received_bytes = 0
+        self.idle_ticks = 0
+        """The ticks since the last chunk was accepted."""
 
     def accept(self, chunk: SnapshotChunk) -> tuple[Row, ...] | None:
         """Verify the next snapshot `chunk`, and return the rows that the caller must store. Their
@@ -190,7 +210,8 @@ class SnapshotReceiver:
         self._checksum = checksum
         self.next_number += 1
         self.complete = chunk.last
-        self._idle_ticks = 0
+        self.idle_ticks = 0
+        self._received_bytes += size_of(chunk.rows)
         self._meta_rows += tuple(row for row in chunk.rows if row[0] == META_KEY)
         rows = tuple(row for row in chunk.rows if row[0] != META_KEY)
         return rows + self._meta_rows if chunk.last else rows
@@ -199,5 +220,6 @@ class SnapshotReceiver:
         """Count a timer tick in which no snapshot chunk arrived. Return False if the sender has
         timed out.
         """
-        self._idle_ticks += 1
-        return self.complete or self._idle_ticks < timeout_ticks
+        self.idle_ticks += 1
+        extra_ticks = self._received_bytes // BYTES_PER_EXTRA_TICK
+        return self.complete or self.idle_ticks < timeout_ticks + extra_ticks

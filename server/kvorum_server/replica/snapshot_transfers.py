@@ -10,7 +10,12 @@ from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.log_tail import LogTail
 from kvorum_server.replica.outbox import Outbox
-from kvorum_server.replica.snapshot_stream import RESEND_TICKS, SnapshotReceiver, SnapshotSender
+from kvorum_server.replica.snapshot_stream import (
+    RESEND_TICKS,
+    SnapshotReceiver,
+    SnapshotSender,
+    size_of,
+)
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import (
@@ -87,11 +92,17 @@ class SnapshotTransfers:
         self._wanted: set[ReplicaId] = set()
         self._catching_up: dict[ReplicaId, CatchUp] = {}
         self._tail: LogTail | None = None
+        self._tail_ticks = 0
+        """The ticks for which the tail is still kept after a follower has stopped using it."""
+        self._catch_up_timeout_ticks = config.snapshot_timeout_ticks
+        """The timeout for followers that read the tail: that of the last completed snapshot."""
         self.rebuilding: set[ReplicaId] = set()
         """Followers that need a snapshot because they lost their state, but not their log."""
         self._want_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
+        self.engine_is_behind = False
+        """Whether the storage engine has too many rows that await a flush or a compaction."""
         self._budget = 0
         """Bytes that may be sent before the next tick. Negative if a chunk exceeded the budget."""
         self.receiver: SnapshotReceiver | None = None
@@ -138,7 +149,11 @@ class SnapshotTransfers:
         matched = self._replica.consensus.status().matched
         for target, sender in list(self._senders.items()):
             if target not in self.rebuilding and matched.get(target, 0) >= sender.meta.index:
+                self._keep_tail_after(sender)
                 self._end(target)
+
+    def _keep_tail_after(self, completed: SnapshotSender) -> None:
+        self._tail_ticks = self._catch_up_timeout_ticks = completed.timeout_ticks
 
     def _end(self, target: ReplicaId) -> None:
         self._senders.pop(target).close()
@@ -174,7 +189,7 @@ class SnapshotTransfers:
                 if not sender.can_produce or self._budget <= 0:
                     break
                 chunk = sender.next_chunk(replica.consensus.term)
-                self._budget -= sum(len(key) + len(value) for key, value in chunk.rows)
+                self._budget -= size_of(chunk.rows)
                 replica.send(target, chunk, outbox)
 
     def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
@@ -212,6 +227,7 @@ class SnapshotTransfers:
         if self._tail is not None:
             self._abandoned_spaces.append(self._tail.space)
             self._tail = None
+        self._tail_ticks = 0
 
     def _refill_budget(self) -> None:
         """Set the number of snapshot bytes that this replica may send during the next tick.
@@ -254,6 +270,7 @@ class SnapshotTransfers:
             self._give_up(source)
         elif source in self.rebuilding and sender.finished:
             # Probe the follower again, because its log may have fallen behind meanwhile.
+            self._keep_tail_after(sender)
             self._give_up(source)
 
     def _give_up(self, target: ReplicaId) -> None:
@@ -322,6 +339,10 @@ class SnapshotTransfers:
             self.abandon()
             receiver = SnapshotReceiver(source=source, chunk=chunk, space=self._new_space())
             self.receiver = receiver
+        elif self.engine_is_behind and receiver.idle_ticks < self._throttled_chunk_ticks:
+            # Unflushed rows stay in memory. The sender resends the ignored chunk, and accepting an
+            # occasional one prevents a timeout.
+            return
         rows = receiver.accept(chunk)
         if rows is None:
             self.abandon()
@@ -331,6 +352,10 @@ class SnapshotTransfers:
         for key, value in rows:
             self._overlay.put(prefix + key, value)
         self._respond(source, chunk, receiver.next_number, outbox)
+
+    @property
+    def _throttled_chunk_ticks(self) -> int:
+        return self._config.snapshot_timeout_ticks // CHUNKS_PER_TIMEOUT
 
     def _respond(
         self,
@@ -370,13 +395,14 @@ class SnapshotTransfers:
     @property
     def in_progress(self) -> bool:
         """Whether this replica has unfinished snapshot work. That work is sending or receiving a
-        snapshot, sending a follower the log entries after one, or deleting stored rows that a
+        snapshot, keeping the log entries after one for a follower, or deleting stored rows that a
         transfer has left unused.
         """
         return bool(
             self._senders
             or self._wanted
             or self._catching_up
+            or self._tail is not None
             or self.receiver
             or self._abandoned_spaces
         )
@@ -410,18 +436,25 @@ class SnapshotTransfers:
         log entries. Stop sending to a follower that has timed out, or whose next entry is in the
         in-memory log.
 
-        The ``LogTail`` is discarded when no follower needs it, or when the disk is full.
+        The ``LogTail`` is discarded when no follower has needed it for one timeout, or when the
+        disk is full.
         """
         replica = self._replica
         for target, catch_up in list(self._catching_up.items()):
-            has_arrived = catch_up.matched >= replica.log_start
-            if has_arrived or not catch_up.tick(self._config.snapshot_timeout_ticks):
+            if catch_up.matched >= replica.log_start:
                 del self._catching_up[target]
-                if not has_arrived:
-                    replica.consensus.snapshot_failed(target)
+                self._tail_ticks = self._catch_up_timeout_ticks
+            elif not catch_up.tick(self._catch_up_timeout_ticks):
+                del self._catching_up[target]
+                replica.consensus.snapshot_failed(target)
         if replica.disk_full:
             for target in self._catching_up:
                 replica.consensus.snapshot_failed(target)
             self._catching_up.clear()
-        if replica.disk_full or not (self._senders or self._wanted or self._catching_up):
+        # A follower that has just reached the in-memory log is still far behind, and the next
+        # checkpoint may compact the entries that it needs. Without the tail, it would need another
+        # snapshot.
+        self._tail_ticks = max(0, self._tail_ticks - 1)
+        is_needed = self._senders or self._wanted or self._catching_up or self._tail_ticks
+        if replica.disk_full or not is_needed:
             self.forget_tail()

@@ -8,8 +8,13 @@ import pytest
 
 from kvorum_server.config import Config
 from kvorum_server.events import Received, Ticked
-from kvorum_server.replica.snapshot_stream import SnapshotReceiver, SnapshotSender, chain_checksum
-from kvorum_server.replica.snapshot_transfers import SnapshotTransfers
+from kvorum_server.replica.snapshot_stream import (
+    BYTES_PER_EXTRA_TICK,
+    SnapshotReceiver,
+    SnapshotSender,
+    chain_checksum,
+)
+from kvorum_server.replica.snapshot_transfers import CHUNKS_PER_TIMEOUT, SnapshotTransfers
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.record import SnapshotInstalled
@@ -347,3 +352,55 @@ def test_entries_compacted_during_transfer_are_sent_from_disk() -> None:
     assert installed(behind) == 1
     cluster.tick(CONFIG.snapshot_timeout_ticks)
     assert set(leader.engine.spaces()) == spaces_in_use(leader), "the temporary rows are deleted"
+
+
+def test_follower_that_falls_behind_right_after_its_snapshot_needs_no_second_one() -> None:
+    cluster, leader, behind = one_fell_behind()
+    assert caught_up(cluster, behind)
+    cluster.tick(2)
+    cluster.cut_off = {behind.identity}
+    for number in range(30):
+        leader.propose(put(b"more %d" % number))
+        cluster.settle()
+    assert leader.replica.log_start > behind.replica.applied[0]
+    cluster.cut_off = set()
+    cluster.tick(20)
+    assert behind.replica.applied == leader.replica.applied
+    assert installed(behind) == 1
+
+
+def test_follower_with_slow_engine_receives_snapshot_slowly_without_timeout() -> None:
+    cluster, leader, behind = one_fell_behind()
+    transfers: set[int] = set()
+
+    def record(sent: list[Sent]) -> list[Sent]:
+        transfers.update(chunk.transfer for chunk in chunks(sent))
+        return sent
+
+    cluster.message_filter = record
+    for _ in range(2 * CONFIG.snapshot_timeout_ticks):
+        behind.now += CONFIG.tick_ms
+        behind.turn(Ticked(behind.free_bytes, engine_is_behind=True))
+        leader.tick()
+        cluster.settle()
+    receiver = behind.replica.transfers.receiver
+    assert receiver is not None
+    assert 2 < receiver.next_number <= 2 * CHUNKS_PER_TIMEOUT + 1
+    assert caught_up(cluster, behind)
+    assert len(transfers) == 1
+
+
+def test_timeout_grows_with_the_transferred_bytes() -> None:
+    engine = MemoryEngine()
+    value = bytes(BYTES_PER_EXTRA_TICK)
+    engine.write({space_prefix(3) + b"key %d" % number: value for number in range(3)})
+    sender = SnapshotSender(transfer=1, meta=META, view=engine.snapshot(), space=3, config=CONFIG)
+    first, second = sender.next_chunk(1), sender.next_chunk(1)
+    receiver = SnapshotReceiver(source=1, chunk=first, space=8)
+    assert receiver.accept(first)
+    assert receiver.accept(second)
+    assert sender.acknowledge(receiver.next_number)
+    timeout = CONFIG.snapshot_timeout_ticks
+    expected = [True] * (timeout + 1) + [False]
+    assert [sender.tick() for _ in expected] == expected
+    assert [receiver.tick(timeout) for _ in expected] == expected
