@@ -379,7 +379,10 @@ class Config:
         1,
     )
     snapshot_timeout_ticks: int = _option(
-        400, "Time without progress after which a snapshot transfer or backup fails.", 1
+        400,
+        "Time without progress after which a snapshot transfer or backup fails. A snapshot gets "
+        "one more tick for every 4 MiB that it has transferred.",
+        1,
     )
     backup_streams_max: int = _option(
         64,
@@ -431,7 +434,9 @@ class Config:
     history_age_ms: int = _option(
         3_600_000, "Age after which revisions are compacted; 0 = never.", 0
     )
-    compaction_slice_rows: int = _option(1000, "Event rows that compaction deletes in one turn.", 1)
+    compaction_slice_rows: int = _option(
+        1000, "Events that compaction deletes at a time; 4 KiB count as one more event.", 1
+    )
     disk_reserve_bytes: int = _option(
         256 * MIB, "Free disk space below which writes are rejected.", 0
     )

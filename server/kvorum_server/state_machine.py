@@ -112,7 +112,9 @@ class StateMachine(Protocol):
     """Whether the last applied entry requests a hash of the resulting state."""
 
     effort: int
-    """Total keys visited by range operations of commands, as a measure of their extra cost."""
+    """The extra cost of all applied commands: the keys that range operations visited, plus one for
+    each KiB of overwritten or deleted values.
+    """
 
     def admit(self, submission: Submission) -> Error | None:
         """Validate the command `submission` before it is appended to the replicated log. Return the

@@ -8,7 +8,7 @@ because etcd's clients may watch from the compacted revision, but not the versio
 
 from collections import deque
 
-from kvorum_server.config import Config
+from kvorum_server.config import KIB, Config
 from kvorum_server.kv.rows import (
     EVENT_KEY,
     EVENT_ROW,
@@ -30,6 +30,13 @@ from kvorum_server.storage.rows import (
     table_end,
     table_prefix,
 )
+
+EVENT_BYTES = 4 * KIB
+"""Reading this many bytes of history counts as one more event toward the size of a batch.
+
+With default options, a node can then delete 160 MiB of history per second, which is more than it
+can write.
+"""
 
 SAMPLES = 16
 """The number of (time, revision) samples kept per ``history_age_ms``, to estimate revision ages."""
@@ -71,7 +78,8 @@ class Cleaner:
         """Delete one batch of compacted history, and return whether more may be left.
 
         A batch is about `events_max` watch events up to `compacted_revision`, plus the key versions
-        that they replaced. A storage row holds several events and is never deleted in part.
+        that they replaced; large events count as several. A storage row holds several events and is
+        never deleted in part.
         """
         if self._cleared_revision == compacted_revision:
             return False
@@ -86,7 +94,7 @@ class Cleaner:
         cleared = 0
         last_key = None
         for key, row in self._overlay.scan(start, end):
-            cleared += self._clear(row, compacted_revision)
+            cleared += self._clear(row, compacted_revision) + len(row) // EVENT_BYTES
             if key < first_kept:
                 self._overlay.delete(key)
                 last_key = key

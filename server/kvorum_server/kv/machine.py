@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.command_pb2 import (
     Compact,
+    DeleteRange,
     Error,
     ErrorCode,
     HashState,
@@ -49,7 +50,13 @@ from kvorum_server.kv.lease import (
 )
 from kvorum_server.kv.locks import LockTable, locked, yielded
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions
-from kvorum_server.kv.operations import Operations, check_revision, compacted
+from kvorum_server.kv.operations import (
+    DELETE_STEP_BYTES,
+    DELETE_STEP_LEVEL,
+    Operations,
+    check_revision,
+    compacted,
+)
 from kvorum_server.kv.queries import Queries
 from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.request_ids import FIRST_LEVEL, RequestIds
@@ -64,6 +71,7 @@ from kvorum_server.state_machine import (
     RunningScan,
     parse_batch,
 )
+from kvorum_server.storage.engine import ROW_BYTES
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import MetaRow, rows_format
 from kvorum_server.types import FEATURE_LEVEL, Entry, EntryKind, GroupId
@@ -177,6 +185,7 @@ class KvMachine:
         """Return a mapping from each command type, such as "put", to its handler function."""
         handlers: dict[str, Callable[[Any], bytes]] = {
             "put": self._put,
+            "delete_range": self._delete_range,
             "txn": self._txn,
             "compact": self._compact,
             "hash_state": self._hash_state,
@@ -185,7 +194,6 @@ class KvMachine:
         operations, transactions = self._operations, self._transactions
         for arm, operation in (
             ("delete", operations.delete),
-            ("delete_range", operations.delete_range),
             ("increment", operations.increment),
             ("lease_grant", operations.lease_grant),
             ("lease_revoke", operations.lease_revoke),
@@ -245,8 +253,9 @@ class KvMachine:
         if entry.kind is EntryKind.COMMANDS:
             if submissions is None:
                 submissions = _parse(entry.payload)
-            revision = self._versions.revision
+            revision, superseded_bytes = self._versions.revision, self._versions.superseded_bytes
             results = self._apply_commands(entry, submissions)
+            self.effort += (self._versions.superseded_bytes - superseded_bytes) // ROW_BYTES
             assert len(results) == len(submissions), "each submission must have one result"
             assert self._versions.revision >= revision, "the revision must not decrease"
         self._index, self._term, self._stamp = entry.index, entry.term, entry.stamp
@@ -391,6 +400,11 @@ class KvMachine:
         self.effort += budget.spent(self._config)
         self._versions.commit()
         return result.SerializeToString()
+
+    def _delete_range(self, delete: DeleteRange) -> bytes:
+        is_limited = not delete.atomic and self._transactions.level >= DELETE_STEP_LEVEL
+        bytes_max = DELETE_STEP_BYTES if is_limited else 0
+        return self._run(partial(self._operations.delete_range, bytes_max=bytes_max), delete)
 
     def _txn(self, txn: Txn) -> bytes:
         result = Result()

@@ -91,6 +91,7 @@ class Versions:
         "replaced",
         "revision",
         "space",
+        "superseded_bytes",
     )
 
     def __init__(
@@ -122,6 +123,8 @@ class Versions:
         self._mark = (0, 0, 0, 0)
         self.added = 0
         """The net number of user keys added since this object was created."""
+        self.superseded_bytes = 0
+        """The total size of the versions overwritten or deleted since this object was created."""
         self.recent: list[list[bytes]] | None = None
         """The events of the latest log entries, buffered for watches. None if there are no watches.
         """
@@ -369,6 +372,7 @@ class Versions:
         deleted. This depends only on the compacted revision and never on the cleanup's progress,
         which differs between replicas.
         """
+        self.superseded_bytes += len(old)
         if self.recent is not None:
             self.replaced[escaped, revision] = old
         row_key = self._history_prefix + escaped + REVISION.pack(mod)

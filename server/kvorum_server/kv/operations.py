@@ -20,6 +20,7 @@ from kvorum_proto.command_pb2 import (
     Range,
     Result,
 )
+from kvorum_server.config import MIB
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
@@ -31,6 +32,16 @@ from kvorum_server.storage.rows import escape
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
+
+DELETE_STEP_LEVEL = 5
+"""The first feature level at which ``DELETE_STEP_BYTES`` applies."""
+
+DELETE_STEP_BYTES = 8 * MIB
+"""A range deletion outside a txn stops after values of this total size, unless it is atomic.
+
+Deleting a key reads its value and may copy it into the history. Replicas must agree on this limit,
+so it cannot change.
+"""
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
@@ -118,9 +129,12 @@ class Operations:
         result.delete.deleted = versions.delete(delete.key) is not None
         result.delete.revision = versions.revision_so_far
 
-    def delete_range(self, delete: DeleteRange, result: Result, budget: Budget) -> None:
+    def delete_range(
+        self, delete: DeleteRange, result: Result, budget: Budget, bytes_max: int = 0
+    ) -> None:
         """Delete the keys of a range in key order. Stop at the limits in `budget` on the number of
-        keys and the response size.
+        keys and the response size. Unless `bytes_max` is 0, also stop once the deleted values have
+        that total size.
 
         An atomic delete that exceeds the budget raises RANGE_TOO_LARGE and deletes nothing.
         """
@@ -142,12 +156,17 @@ class Operations:
                 "the range is too large to be deleted atomically; delete it in parts",
                 legacy_message="the range is too large to be deleted in one step",
             )
+        deleted, bytes_before = 0, versions.superseded_bytes
         for key, version in to_delete:
+            if 0 < bytes_max <= versions.superseded_bytes - bytes_before:
+                next_key = key
+                break
             versions.delete(key)
+            deleted += 1
             if delete.previous:
                 fill_item(answer.previous.add(), key, version)
-        budget.keys_left -= len(to_delete)
-        answer.deleted = len(to_delete)
+        budget.keys_left -= deleted
+        answer.deleted = deleted
         answer.next_key = next_key
         answer.revision = versions.revision_so_far
 

@@ -37,6 +37,13 @@ RESENDS = 10
 WAIT_TICKS_MIN = 40
 """The leader waits this long for the other hashes, plus twice the time that its own took."""
 
+LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
+"""If hashing took longer than a minute, the interval is at least ten times that duration.
+
+Otherwise a large replica would hash continuously. That adds latency, and the open engine snapshot
+keeps obsolete files on the disk.
+"""
+
 SOON = 10
 """After a mismatch, the interval until the next check is divided by this factor."""
 
@@ -369,6 +376,9 @@ class StateCheck:
         interval_ms = self._config.state_hash_interval_ms
         if not interval_ms:
             return False
+        hash_ms = self._hash_ticks * self._config.tick_ms
+        if hash_ms > LONG_HASH_MS:
+            interval_ms = max(interval_ms, LONG_HASH_FACTOR * hash_ms)
         if self.last_result is not None and self.last_result.differs:
             return log_time - self._entry[1] >= interval_ms // SOON
         if not self._entry[0]:

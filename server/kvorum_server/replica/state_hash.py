@@ -32,10 +32,10 @@ def row_hash(key: bytes, value: bytes) -> int:
     return int.from_bytes(hashing.digest(), "big")
 
 
-def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
-    """Yield a replica's storage rows, to be hashed and compared with those of other replicas. Yield
-    None in place of a row that may differ between replicas, such as compacted history. The None
-    lets the caller count that row toward its work limit.
+def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bool]]:
+    """Yield a replica's storage rows as (key, value, is_shared). `is_shared` is false for a row
+    that may differ between replicas, such as compacted history. Such a row is not hashed, but
+    reading it counts toward the caller's work limit.
 
     Raises NewerFormat or DamagedRows if the meta row cannot be read.
     """
@@ -52,7 +52,7 @@ def _rows_and_gaps(view: RowSource, space: int) -> Iterator[Row | None]:
                 table is Table.HISTORY
                 and REVISION.unpack_from(key, len(key) - REVISION.size)[0] <= compacted
             )
-            yield None if is_old or key == meta_key + CLEARED else (key, value)
+            yield key, value, not is_old and key != meta_key + CLEARED
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
@@ -69,9 +69,9 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     One kind of readable data is therefore not covered: a version written at or before C and
     superseded after C. Replicas may store it in different rows.
     """
-    for row in _rows_and_gaps(view, space):
-        if row is not None:
-            yield row[0][SPACE_BYTES:], row[1]
+    for key, value, is_shared in _marked_rows(view, space):
+        if is_shared:
+            yield key[SPACE_BYTES:], value
 
 
 class StateHasher:
@@ -98,7 +98,7 @@ class StateHasher:
         """
         self.index = index
         self._view = view
-        self._rows = _rows_and_gaps(view, space)
+        self._rows = _marked_rows(view, space)
         self._sum = 0
 
     def advance(self, rows_max: int) -> int | None:
@@ -107,12 +107,10 @@ class StateHasher:
         """
         total = self._sum
         budget = rows_max
-        for row in self._rows:
-            budget -= 1
-            if row is not None:
-                key, value = row
+        for key, value, is_shared in self._rows:
+            if is_shared:
                 total += row_hash(key[SPACE_BYTES:], value)
-                budget -= len(value) // ROW_BYTES
+            budget -= 1 + (len(key) + len(value)) // ROW_BYTES
             if budget <= 0:
                 self._sum = total
                 return None

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum_proto.command_pb2 import Compact, Delete, ErrorCode, Put, SkipRevisions, Submission
 from kvorum_server.config import Config
-from kvorum_server.kv.compaction import SAMPLES, Cleaner, Retention
+from kvorum_server.kv.compaction import EVENT_BYTES, SAMPLES, Cleaner, Retention
 from kvorum_server.kv.rows import CHUNK_BYTES
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.overlay import Overlay
@@ -51,6 +51,16 @@ def test_a_key_overwritten_a_thousand_times_leaves_one_version() -> None:
     assert clear_all(harness) > 5, "the work is done in slices"
     assert (count(harness, Table.HISTORY), count(harness, Table.EVENT)) == (0, 1)
     assert harness.get(b"a") == b"99"
+
+
+def test_slice_of_large_values_is_bounded_in_bytes() -> None:
+    harness = Harness(Config(compaction_slice_rows=100))
+    for number in range(20):
+        harness.put(b"%d" % number, bytes(50 * EVENT_BYTES))
+    compact(harness, harness.machine.status().revision)
+    assert harness.machine.collect_garbage()
+    harness.overlay.flush()
+    assert count(harness, Table.EVENT) == 18
 
 
 def test_a_deleted_key_leaves_nothing() -> None:

@@ -167,3 +167,18 @@ def test_leader_with_disputed_state_sends_no_snapshot() -> None:
     cluster.tick(300)
     assert chunks
     assert away.replica.applied == leader.replica.applied
+
+
+def test_long_hashing_extends_the_interval() -> None:
+    """With slow ticks, a few rows take more than a minute to hash."""
+    config = replace(COMPARING, tick_ms=20_000, state_hash_slice_rows=1, history_age_ms=0)
+    cluster = trio(config)
+    leader = compared(cluster)
+    check = leader.replica.state_check
+    first = check.last_result
+    assert first is not None
+    leader.propose(put(b"changed"))
+    cluster.tick(30)
+    assert check.last_result == first
+    cluster.tick(150)
+    assert check.last_result != first

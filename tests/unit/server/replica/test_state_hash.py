@@ -142,3 +142,12 @@ def test_hash_command_requests_hash_once() -> None:
     assert not state.machine.hash_due
     state.apply(wire.Submission(hash_state=wire.HashState(format=HASH_FORMAT + 1)))
     assert not state.machine.hash_due, "a hash of another format would look like corruption"
+
+
+def test_large_rows_of_compacted_history_count_toward_the_slice() -> None:
+    state = State()
+    prefix = table_prefix(state.space, Table.HISTORY)
+    revision_zero = bytes(8)
+    state.engine.write({prefix + b"%d" % n + revision_zero: bytes(100 * 1024) for n in range(5)})
+    hasher = StateHasher(index=1, view=state.engine.snapshot(), space=state.space)
+    assert [hasher.advance(100) for _ in range(6)] == [None] * 5 + [0]

@@ -1,0 +1,51 @@
+"""Deleting large values does a bounded amount of work per command."""
+
+import pytest
+
+from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Submission, Txn
+from kvorum_server.config import KIB
+from kvorum_server.kv.operations import DELETE_STEP_BYTES, DELETE_STEP_LEVEL
+from tests.unit.server.kv.kv_harness import Harness
+
+VALUE = bytes(DELETE_STEP_BYTES // 8)
+RANGE = DeleteRange(key=b"0", range_end=b"a")
+
+
+def with_ten_large_values(level: int = DELETE_STEP_LEVEL) -> Harness:
+    harness = Harness()
+    harness.level = level
+    for number in range(10):
+        harness.put(b"%d" % number, VALUE)
+    return harness
+
+
+def test_range_deletion_stops_at_the_byte_limit_and_continues_from_next_key() -> None:
+    harness = with_ten_large_values()
+    first = harness.do(Submission(delete_range=RANGE)).delete_range
+    assert (first.deleted, first.next_key) == (8, b"8")
+    assert [harness.get(key) for key in (b"7", b"8")] == [None, VALUE]
+    rest = DeleteRange(key=first.next_key, range_end=RANGE.range_end)
+    second = harness.do(Submission(delete_range=rest)).delete_range
+    assert (second.deleted, second.next_key) == (2, b"")
+
+
+@pytest.mark.parametrize(
+    ("level", "atomic"), [(DELETE_STEP_LEVEL - 1, False), (DELETE_STEP_LEVEL, True)]
+)
+def test_byte_limit_spares_older_levels_and_atomic_deletions(level: int, atomic: bool) -> None:
+    delete = DeleteRange(key=RANGE.key, range_end=RANGE.range_end, atomic=atomic)
+    result = with_ten_large_values(level).do(Submission(delete_range=delete)).delete_range
+    assert (result.deleted, result.next_key) == (10, b"")
+
+
+def test_byte_limit_does_not_apply_inside_a_txn() -> None:
+    txn = Txn(success=[Operation(delete_range=RANGE)])
+    (result,) = with_ten_large_values().do(Submission(txn=txn)).txn.results
+    assert result.delete_range.deleted == 10
+
+
+def test_deleted_bytes_count_as_effort() -> None:
+    harness = with_ten_large_values()
+    before = harness.machine.effort
+    harness.do(Submission(delete=Delete(key=b"0")))
+    assert harness.machine.effort - before == len(VALUE) // KIB
