@@ -4,8 +4,8 @@ An engine view taken between two turns is consistent, because a turn writes its 
 index atomically. The group keeps running during a backup. Apart from the reads, the only cost is
 that the old rows in the view cannot be freed.
 
-Rows are read on the event loop in small slices. Each slice waits until the previous one is sent, so
-other work runs in between and a slow client delays only its own backup. A client that reads nothing
+Rows are read on the event loop in small slices. Other work runs between the slices, and each one
+waits for the previous one, so a slow client delays only its own backup. A client that reads nothing
 for the snapshot timeout is disconnected, because it would pin old rows forever. At most
 ``backup_streams_max`` backups run concurrently.
 
@@ -153,6 +153,9 @@ class BackupService:
         """
         async with asyncio.timeout(self._timeout_seconds):
             await context.write(chunk.SerializeToString())
+        # The write waits only for a slow client. A fast one would block the event loop until the
+        # end of the backup.
+        await asyncio.sleep(0)
 
     @property
     def _timeout_seconds(self) -> float:

@@ -220,3 +220,15 @@ async def test_backup_from_level_5_has_lease_owners(
     payload = (await request_backup(node))[1].leases
     assert len(payload) == size
     assert LeasesBlock("test", 0, 1, payload).leases()[0].owner == owner
+
+
+async def test_other_tasks_run_between_chunks_if_the_client_never_blocks() -> None:
+    node, context = Node(), Context()
+    node.fill(7)
+    backup = asyncio.ensure_future(node.serve(context))
+    seen: set[int] = set()
+    while not backup.done():
+        seen.add(len(context.written))
+        await asyncio.sleep(0)
+    assert len(context.written) == 5
+    assert seen >= {1, 2, 3, 4}
