@@ -6,10 +6,10 @@ The phases run in this order, which keeps the disk use low:
 2. Measure put and get latency on the two nodes in alternating rounds. The other node is paused with
    SIGSTOP, so that its background work neither disturbs the round nor finishes before its own.
 3. Count and list the keys, and restart the node after SIGTERM and after SIGKILL.
-4. Compact the history, which holds a second copy of each value.
+4. Compact the history, which holds a second copy of each value, and reclaim its space.
 5. Add one or two replicas, as the free space allows, and remove them again.
 6. Save a backup and restore it.
-7. Delete half of the keys and compact the history.
+7. Delete half of the keys, compact the history and reclaim its space.
 
 A client writes at a constant rate during the compactions, catch-ups, backup and deletion. The nodes
 use default options, except that `snapshot_bytes_per_second` is too high to limit the transfer.
@@ -193,7 +193,7 @@ class _Run:
 
     async def _compact(self, kv: AsyncClient, what: str) -> None:
         async with self._under_writes(f"compact {what}"):
-            await kv.compact(await kv.current_revision())
+            await kv.compact(await kv.current_revision(), reclaim=True)
         self._report_disk(f"after compacting {what}")
 
     async def _replicate(self, kv: AsyncClient, nodes: int) -> None:
@@ -233,8 +233,10 @@ class _Run:
                 "restore", "kvorum_server", "restore", *target, *cluster, str(file)
             )
         file.unlink()
-        node.start()
         async with restored.client(timeout=TIMEOUT_SECONDS) as kv:
+            with self._timed("first put after the restore"):
+                node.start()
+                await kv.put("writes/0", _value())
             await self._verify(kv, "after the restore", self._keys)
         _discard(node)
 

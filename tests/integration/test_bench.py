@@ -51,7 +51,7 @@ def test_revisions_benchmark_runs_the_baseline_packages(tmp_path: Path) -> None:
     assert len(imported.read_text()) == 4, "three nodes and one client"
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(600)
 def test_large_benchmark_finds_all_keys_in_each_phase_and_cleans_up(tmp_path: Path) -> None:
     data = tmp_path / "data"
     data.mkdir()
