@@ -403,7 +403,11 @@ def read_certificates(path: Path) -> list[x509.Certificate]:
         return x509.load_pem_x509_certificates(content)
     except ValueError:
         what = "a key and no certificate" if b"PRIVATE KEY" in content else "no PEM certificate"
-        raise Stop(Exit.REFUSED, f"cannot load a certificate: {path} contains {what}") from None
+        raise Stop(
+            Exit.REFUSED,
+            f"cannot load a certificate: the file {path} contains {what}; give a certificate file "
+            "in PEM format",
+        ) from None
 
 
 def _hosts_in(path: Path) -> tuple[str, ...]:

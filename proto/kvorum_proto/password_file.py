@@ -31,6 +31,7 @@ def read_password_from(file: BinaryIO, name: str) -> str:
     if not password or "\n" in password:
         found = "has several lines" if password else "is empty"
         raise ValueError(
-            f"cannot read a password: {name} {found}; it should hold only the password"
+            f"cannot read a password: {name} {found}; the password must be given as exactly one "
+            "non-empty line"
         )
     return password

@@ -111,8 +111,8 @@ _ZONE_LENGTH_MAX = 150
 def _check_zone(text: str) -> None:
     if len(text) > _ZONE_LENGTH_MAX or not _ZONE.fullmatch(text):
         raise ConfigError(
-            f"the value must be a DNS zone name of at most {_ZONE_LENGTH_MAX} characters, such as "
-            "kvorum.internal"
+            f"the option dns_zone must be a DNS zone name of at most {_ZONE_LENGTH_MAX} "
+            "characters, such as kvorum.internal"
         )
 
 
@@ -328,18 +328,21 @@ def _convert(name: str, given: _RawValue) -> int | str | Path:
         return _convert_amount(name, given)
     if name in LISTS and isinstance(given.value, list):
         if not all(isinstance(one, str) and one and "," not in one for one in given.value):
-            raise given.invalid("each array item must be a non-empty quoted string without a comma")
+            raise given.invalid(
+                f"each array item of the option {name} must be a non-empty quoted string without "
+                "a comma"
+            )
         given = _RawValue(given.origin, ",".join(given.value))
     if not isinstance(given.value, str):
-        raise given.invalid("the value must be a quoted string")
+        raise given.invalid(f"the option {name} must be a quoted string")
     if _OPTIONS[name].type is Path:
         if not given.value:
-            raise given.invalid("the value must be a path")
+            raise given.invalid(f"the option {name} must be a path and cannot be empty")
         return Path(given.value)
     if not given.value and not _OPTIONS[name].default:
         return ""
     if name in CHOICES and given.value not in CHOICES[name]:
-        raise given.invalid(f"the value must be {' or '.join(CHOICES[name])}")
+        raise given.invalid(f"the option {name} must be {' or '.join(CHOICES[name])}")
     if name in _TEXT_CHECKS:
         try:
             _TEXT_CHECKS[name](given.value)
@@ -366,7 +369,9 @@ def _convert_amount(name: str, given: _RawValue) -> int:
     value = Fraction(amount[1]) * factor if amount and factor else None
     if value is None or value.denominator != 1 or value < minimum:
         with_suffix = f", with or without {', '.join(suffixes)}" if suffixes else ""
-        raise given.invalid(f"the value must be an integer of at least {minimum}{with_suffix}")
+        raise given.invalid(
+            f"the option {name} must be an integer of at least {minimum}{with_suffix}"
+        )
     return int(value)
 
 

@@ -144,7 +144,7 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
     many.write_text(many.read_text() + " put many/0 1 ttl 5\n")
     line = kvorum("txn", "--file", str(many), code=5)
     assert (
-        "transaction_operations_max (128), and a lease or a ttl is supported only within the limits"
+        "transaction_operations_max (128); a txn that exceeds this limit cannot contain a lease"
         in line
     )
 

@@ -157,7 +157,8 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     work = f"cat > {tmp_path}/copy; echo $KVORUM_JOB $KVORUM_DELIVERIES > {tmp_path}/env"
     failed = kvorum("queue", "pop", "mail", "--", "sh", "-c", f"{work}; exit 4", code=4)
     assert (
-        failed == "kvorum: the command failed with exit code 4, so the job of 'mail' was released\n"
+        failed == "kvorum: the command failed with exit code 4, so the job of 'mail' was released "
+        "back to the queue\n"
     )
     assert (tmp_path / "env").read_text() == f"{job} 1\n"
     assert kvorum("queue", "size", "mail") == "2\n"
@@ -167,7 +168,8 @@ def test_queue_job_is_removed_only_when_its_command_succeeds(kvorum: Shell, tmp_
     assert kvorum("queue", "pop", "mail") == "to: grace\n"
     assert kvorum("queue", "size", "mail") == "0\n"
     assert kvorum("queue", "pop", "mail", "--timeout", "1", code=1) == (
-        "kvorum: the wait timed out: no job arrived in 'mail' for 1 s\n"
+        "kvorum: the wait timed out: no job arrived in 'mail' for 1 s; try again, or use a "
+        "longer timeout\n"
     )
 
 

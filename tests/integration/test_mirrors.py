@@ -72,7 +72,7 @@ def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:
 
     for timeout in (0, 0.01):
         with pytest.raises(
-            Locked, match=rf"^the wait timed out: the door was locked for {timeout} s$"
+            Locked, match=rf"^the wait timed out: the door was locked for {timeout} s; try again"
         ):
             asyncio.run(wait(timeout))
     with pytest.raises(DeadlineExceeded, match="its own"):

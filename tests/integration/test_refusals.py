@@ -97,7 +97,10 @@ def test_unknown_environment_variable_causes_only_a_warning(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("arguments", "line"),
     [
-        (["--tick-ms", "soon"], "--tick-ms is 'soon'; the value must be an integer of at least 1"),
+        (
+            ["--tick-ms", "soon"],
+            "--tick-ms is 'soon'; the option tick_ms must be an integer of at least 1",
+        ),
         ([], "initial_cluster is missing.*--initial-cluster n1=127.0.0.1:7400"),
         (["--initial-cluster", "n2=h:1"], "name is 'n1'; it must be one of those.*: n2"),
         (

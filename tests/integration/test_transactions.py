@@ -328,7 +328,9 @@ def test_a_txn_may_span_partitions(
         "succeeded": False, "revision": 0, "results": [{"operation": "get", "item": None}]
     }  # fmt: skip
     file.write_text("then\n put account/0 1 ttl 5\n put account/1 2\n put account/2 3\n")
-    assert "ttl cannot span" in kvorum("txn", "--file", str(file), code=Exit.REFUSED)
+    assert "ttl requires all keys to be in one partition" in kvorum(
+        "txn", "--file", str(file), code=Exit.REFUSED
+    )
     file.write_text("then\n" + "".join(f" put many/{one} {one}\n" for one in range(600)))
     assert kvorum("txn", "--file", str(file)).splitlines()[0] == "then, as a transaction"
     assert len(kvorum("scan", "--prefix", "many/").splitlines()) == 600

@@ -174,8 +174,8 @@ def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
         problem = "starts with a reserved zero byte" if result else "is empty"
         raise InputError(
             line,
-            f"the key cannot be imported because it {problem}; "
-            "remove the entry, or use --add-prefix",
+            f"the key cannot be imported because it {problem}, which is not allowed for keys; "
+            "remove the entry from the input, or use --add-prefix to prepend a prefix to all keys",
         )
     return result
 
@@ -289,8 +289,8 @@ def _import(spool: Spool) -> None:
         is_partial = writer.written and stop.code == Exit.UNAVAILABLE
         raise Stop(
             Exit.UNKNOWN_OUTCOME if is_partial else stop.code,
-            f"at least {writer.written} of {key_count(spool.count)} were written, and it is safe "
-            f"to import the file again: {stop}",
+            f"the import stopped early; at least {writer.written} of {key_count(spool.count)} "
+            f"were written, and it is safe to import the file again: {stop}",
         ) from None
     if settings().json:
         write_json({"keys": writer.written, "expired": writer.expired, "dry_run": False})

@@ -123,15 +123,20 @@ class EntryReader:
         if count and not has_values:
             raise InputError(
                 line,
-                "no key has a value; run etcdctl without --keys-only, or add "
-                '"value": "" to one key if all values really are empty',
+                "no key has a value in this etcdctl output, so it was probably created with "
+                '--keys-only; run etcdctl without --keys-only, or add "value": "" to one key if '
+                "all values really are empty",
             )
 
     def _entry(self, line: int, fields: object) -> tuple[int, Entry]:
         if not isinstance(fields, dict):
             raise InputError(line, f"the entry {_shown(fields)} is not a JSON object; {_FORMATS}")
         if INCOMPLETE_FIELD in fields:
-            raise InputError(line, "the export that wrote this input failed; export the keys again")
+            raise InputError(
+                line,
+                "the input is incomplete because the export that wrote this input failed; export "
+                "the keys again with 'kvorum export'",
+            )
         unknown = fields.keys() - _FIELDS - _METADATA
         if "flags" in fields:
             unknown -= _CONSUL_METADATA

@@ -304,7 +304,10 @@ def cas(
     if keep_ttl and ttl is not None:
         raise click.UsageError("give either --ttl or --keep-ttl, not both")
     if (expect, expect_file, value, set_file).count(STANDARD_INPUT) > 1:
-        raise click.UsageError("only one of the values can be read from standard input")
+        raise click.UsageError(
+            "only one of the values can be read from standard input; give '-' for either the "
+            "expected value or the new value, not both"
+        )
     expected = read_value("--expect", expect, "--expect-file", expect_file)
     if (expected is None) != expect_absent:
         raise click.UsageError("give exactly one of --expect, --expect-file and --expect-absent")

@@ -176,7 +176,8 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
     """
     if new_name is not None and address is None:
         raise click.UsageError(
-            "the new node's address is missing: give its name and HOST:PORT, or neither"
+            "the new node's address is missing: give both NEW_NAME and HOST:PORT, or omit both "
+            "to reuse the name and address of the old member"
         )
     if address is not None:
         _check_address(address)
@@ -229,9 +230,9 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"{name} names both a member and the node that will replace it, and at the "
-                f"cluster's feature level ({membership.level}) this command would remove both; "
-                "raise the level first with 'kvorum cluster level'",
+                f"cannot remove {name}: it names both a member and the node that will replace it, "
+                f"and at the cluster's feature level ({membership.level}) the two cannot be "
+                "removed separately; raise the level first with 'kvorum cluster level'",
             )
         await client.remove_member(name)
         return is_expected

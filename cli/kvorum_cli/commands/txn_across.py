@@ -70,13 +70,13 @@ def check_operation(operation: Operation, reason: str) -> None:
     if reason == SPREAD:
         raise Stop(
             Exit.REFUSED,
-            f"txn: the keys are in several partitions, and {problem} cannot span them; give the "
-            "keys a common {tag}, or leave it out",
+            f"txn: the keys are in several partitions, but {problem} requires all keys to be in "
+            f"one partition; give the keys a common {{tag}} (a hash tag), or do not use {problem}",
         )
     raise Stop(
         Exit.REFUSED,
-        f"txn: {reason}, and {problem} is supported only within the limits of one txn; split the "
-        "txn, or leave it out",
+        f"txn: {reason}; a txn that exceeds this limit cannot contain {problem}, so split the txn "
+        f"into smaller ones, or do not use {problem}",
     )
 
 

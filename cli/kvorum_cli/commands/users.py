@@ -407,7 +407,8 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
             Exit.REFUSED,
             f"you are connected as {name!r}, which is not "
             f"{'an administrator' if is_user else 'a user'}, so enabling auth would lock you out; "
-            f"run 'kvorum auth enable --admin {name}'",
+            f"run 'kvorum auth enable --admin {name}' to make that name an administrator and "
+            "enable auth",
         )
     if admin is not None:
         await _check_nodes(client)

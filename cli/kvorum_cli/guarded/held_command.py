@@ -123,7 +123,9 @@ async def run_while_held(
                 code = await running.run(held, variables(held))
                 if code and must_succeed:
                     raise Stop(
-                        code, f"the command failed with exit code {code}, so {name} was released"
+                        code,
+                        f"the command failed with exit code {code}, so {name} was released "
+                        "back to the queue",
                     )
                 return code
         except asyncio.CancelledError:

@@ -173,7 +173,10 @@ class EtcdConnection:
         side = self._side
         line = f"the {side.name} rejected a request: {text}"
         if any(phrase in text for phrase in LOGIN_PHRASES):
-            raise Rejected(f"{line}; check {side.login_options}, and the user's permissions")
+            raise Rejected(
+                f"the {side.name} rejected a request: {text}; check {side.login_options}, and the "
+                "user's permissions"
+            )
         if status in RETRIED_STATUSES or any(phrase in text for phrase in RETRIED_PHRASES):
             self._leave(endpoint)
         elif "required revision" in text:

@@ -97,8 +97,9 @@ class EtcdStore:
                 async for response in responses:
                     if response.compact_revision:
                         raise Interrupted(
-                            f"the {self._name} has compacted past revision {last_event}, "
-                            "so the mirror cannot resume its watch from there"
+                            f"the {self._name} has compacted past revision {last_event}: the "
+                            "changes after that revision are no longer in its history, so the "
+                            "mirror cannot resume its watch from there"
                         )
                     if response.events:
                         last_event = response.events[-1].kv.mod_revision

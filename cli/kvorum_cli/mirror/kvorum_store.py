@@ -176,7 +176,8 @@ class KvorumStore:
                     raise Interrupted(f"the {side.name} is unavailable ({error})") from None
                 case kvorum.Unauthenticated():
                     raise Rejected(
-                        f"{line}; check {side.login_options}, or {side.tls_options}"
+                        f"the {side.name} rejected a request: {error}; authentication failed, so "
+                        f"check {side.login_options}, or {side.tls_options}"
                     ) from None
                 case kvorum.LeaseNotFound():
                     raise LeaseMissing(line) from None

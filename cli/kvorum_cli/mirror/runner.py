@@ -109,7 +109,10 @@ class Runner:
                 async with asyncio.timeout(LAST_RENEWAL_SECONDS_MAX):
                     await self._session.leases.renew_all()
         if signals and (self._once or signals[0] == signal.SIGINT):
-            raise Stop(DIED_BY_SIGNAL + signals[0], "interrupted; run the same command to resume")
+            raise Stop(
+                DIED_BY_SIGNAL + signals[0],
+                "the mirror was interrupted; run the same command to resume copying",
+            )
 
     async def _run_attempts(self, overwrite: bool) -> None:
         mirror, reason = self._mirror, ""

@@ -86,8 +86,9 @@ class Writer:
                 await self._write_batch(partition, [entry if is_alive else Entry(entry.key, None)])
             except LeaseMissing:
                 raise Rejected(
-                    f"cannot attach {quoted(entry.key)} to lease {entry.lease} in the destination, "
-                    "where another user or key has that lease id; revoke the lease there"
+                    f"cannot attach {quoted(entry.key)} to lease {entry.lease} in the destination "
+                    "cluster, because that lease id is already used there by another user or for "
+                    "the ttl of another key; revoke the lease there"
                 ) from None
 
     async def _write_batch(self, partition: int, batch: Sequence[Entry]) -> None:

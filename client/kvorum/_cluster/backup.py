@@ -227,7 +227,7 @@ class _Backup:
             if leader_of(group, status) is not None:
                 raise InvalidRequest(
                     f"group {group} cannot be excluded from the backup, because it has a leader "
-                    "and is therefore available; include it in the backup"
+                    "and only unavailable groups may be excluded; include it in the backup"
                 )
         held = {replica.group for node in preferred for replica in node.groups}
         endpoints = {}

@@ -132,7 +132,10 @@ class ClusterMethods(KeyValue):
     async def _resolve_group(self, group: int | None, action: str, timeout: Duration | None) -> int:
         table = await self._caller.table(action, timeout)
         if group is None and len(table.groups) > 1:
-            raise InvalidRequest(f"this cluster has several partitions; name the group to {action}")
+            raise InvalidRequest(
+                "this cluster has several partitions, each with its own revisions; name the "
+                f"group to {action} by passing its partition number as the argument 'group'"
+            )
         return table.groups[0] if group is None else table.known(group)
 
     async def status(self, endpoint: str, *, timeout: Duration | None = None) -> NodeStatus:

@@ -259,8 +259,8 @@ async def compare_states(
             group = min(groups - found.keys(), default=0)
             reason = "gave no result" if group in leaders else "has no leader"
             raise Unavailable(
-                f"cannot compare the replicas: group {group} {reason} within {wait_timeout:g} s; "
-                "try again"
+                f"cannot compare the replicas: timed out after {wait_timeout:g} s because group "
+                f"{group} {reason}; try again"
             )
         await asyncio.sleep(COMPARE_POLL_SECONDS)
 

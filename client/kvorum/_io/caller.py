@@ -276,7 +276,11 @@ class Caller:
         is_partial = isinstance(call, CommandCall) and (has_written or len(errors) < len(calls))
         # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
         if is_partial and type(error) in (Unavailable, DeadlineExceeded):
-            raise partly_applied(f"{call.request} was applied only in part", error) from error
+            raise partly_applied(
+                f"the {call.request} request was split into several commands and was applied only "
+                "in part",
+                error,
+            ) from error
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:

@@ -76,8 +76,8 @@ class BrowsingMethods(KeyValue):
         last = b"" if after is None else as_key(after, "after")
         if last and not last.startswith(level.prefix):
             raise InvalidRequest(
-                f"after is {after!r}, which does not start with the prefix {prefix!r}; pass the "
-                "key of an entry from a listing of the same prefix"
+                f"the argument 'after' is {after!r}, which does not start with the prefix "
+                f"{prefix!r}; pass the key of an entry from a listing of the same prefix"
             )
         return _scan.Paged(level.pages(query, last, as_whole(limit, "limit")))
 

@@ -844,7 +844,7 @@ async def exchange(
     current = item_of(found[0]) if found else None
     state = "is absent" if current is None else f"is at revision {current.mod_revision}"
     raise Conflict(
-        f"{key!r} {state}, which does not match the expected state, so the key was not changed; "
-        "read it again and retry",
+        f"the conditional write was not applied: the key {key!r} {state}, which does not match "
+        "the expected state; read it again and retry",
         current,
     )

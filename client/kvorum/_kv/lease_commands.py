@@ -57,7 +57,9 @@ class LeaseMethods(KeyValue):
         # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
         if granted and not await request.revoke(lease, granted):
             raise partly_applied(
-                f"lease {lease} was granted in only some of the partitions", error
+                f"the grant is incomplete: lease {lease} must be granted in every partition, but "
+                "was granted in only some of the partitions",
+                error,
             ) from error
         raise error
 
@@ -96,7 +98,10 @@ class LeaseMethods(KeyValue):
             )
         if errors:
             error = first_error(errors)
-            problem = f"lease {lease} was renewed in only some of the partitions"
+            problem = (
+                f"the renewal is incomplete: lease {lease} must be renewed in every partition, "
+                "but was renewed in only some of the partitions"
+            )
             raise partly_applied(problem, error) if renewed else error
         if not renewed:
             raise LeaseNotFound(f"there is no lease {lease}; it has expired or was revoked")
@@ -310,7 +315,9 @@ class _Broadcast:
             info, _ = await self._caller.query(route, query, LEASE, self.remaining())
         except KvorumError as error:
             raise partly_applied(
-                f"lease {lease} was renewed in only some of the partitions", error
+                f"the renewal is incomplete: lease {lease} must be renewed in every partition, "
+                "but was renewed in only some of the partitions",
+                error,
             ) from error
         # A put with a ttl creates a private lease in the partition of its key only.
         return info is None or not info.private

@@ -83,9 +83,10 @@ async def complete_reads(
             (counts if read.range_end else gets).append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
-                f"txn was applied at revision {response.revision}, so do not retry it; its results "
-                f"were too large for one response, and the value that it read from {read.key!r} "
-                "cannot be fetched afterwards"
+                f"txn was applied at revision {response.revision}, so do not retry it; its "
+                "results were too large for one response, and the value that it read from "
+                f"{read.key!r} cannot be fetched afterwards because the txn changed that key both "
+                "before and after the read"
             )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):

@@ -118,8 +118,8 @@ async def contend(
         leases.revoke(group, lease)
         if isinstance(error, UnknownOutcome):
             raise Unavailable(
-                "could not join the queue of clients that wait for the lock or other resource: "
-                f"{error}"
+                "could not register this client with the lock, queue or other coordination "
+                f"object, because the registration request failed: {error}"
             ) from error
         raise
     *seen, _, written = response.results

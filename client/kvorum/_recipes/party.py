@@ -66,8 +66,8 @@ class Presence:
     def _taken(self) -> Contender:
         if self._contender is None:
             raise InvalidRequest(
-                "this Party object has not joined its group of processes; use the object inside "
-                "its 'async with' block"
+                "the party (a group of processes) has not been joined; use the result of "
+                "Party.join() only inside its 'async with' block"
             )
         return self._contender
 

@@ -33,7 +33,8 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
     has_tag = tag_of(encoded) != encoded
     if namespace and b"}" in encoded and not has_tag:  # a node could not find the start of the name
         raise InvalidRequest(
-            f"the name {name!r} has a closing brace, which is not allowed in a namespace"
+            f"the name {name!r} has a closing brace, which is not allowed when the client uses a "
+            "namespace (a key prefix); remove the brace"
         )
     encoded = namespace + encoded
     tagged = encoded if has_tag else b"{%s}" % encoded

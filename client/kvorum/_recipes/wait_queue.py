@@ -88,9 +88,9 @@ class WaitQueue:
         ahead = [item.key for page in pages for item in page.items]
         if len(ahead) < self._capacity and any(page.next_key for page in pages):
             raise LimitExceeded(
-                f"a semaphore with {self._capacity} permits must list all its holders in one scan "
-                "page, but the server option scan_page_keys_max is too small for that; raise the "
-                "option or use fewer permits"
+                "the server option scan_page_keys_max is too small for a semaphore with "
+                f"{self._capacity} permits, because all holders must fit into one page of scan "
+                "results; raise the option or use fewer permits"
             )
         return ahead
 

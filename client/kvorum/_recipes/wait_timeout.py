@@ -39,4 +39,6 @@ async def wait_timeout(
     except TimeoutError:
         if not limit.expired():
             raise
-        raise error(f"the wait timed out: {message} for {seconds:g} s") from None
+        raise error(
+            f"the wait timed out: {message} for {seconds:g} s; try again, or use a longer timeout"
+        ) from None

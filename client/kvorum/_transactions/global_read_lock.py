@@ -54,8 +54,8 @@ async def global_read_lock(
         yield
         if clock() >= until:
             raise TransactionAborted(
-                "the backup took too long to start: its lock that pauses writes expired before "
-                "every partition had a snapshot; start the backup again"
+                "the backup took too long to start: it pauses writes until every partition has a "
+                "snapshot, and the time limit for that pause expired; start the backup again"
             )
         coordinator.answered(await send_round(caller, coordinator.messages(), timeout))
     finally:

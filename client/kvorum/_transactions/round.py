@@ -111,8 +111,9 @@ def _start(
         # Only a session can detect a duplicate prepare that arrives after the transaction ended.
         if not caller.dispatcher.has_sessions:
             raise InvalidRequest(
-                "an operation on several partitions needs a client with sessions, which detect "
-                "duplicate requests; create the client without sessions=False"
+                "an operation on several partitions needs a client with sessions (server-side "
+                "records that detect duplicate requests), but this client has sessions disabled; "
+                "create the client without sessions=False"
             )
         return caller.start_command(route, batch, PREPARED, timeout)
     decoder = DECIDED

@@ -112,7 +112,8 @@ class TypedClient(Generic[T]):
         if not isinstance(expected, TypedItem | Item | None):
             # Equal objects can have different encodings, so a comparison by value is unreliable.
             raise TypeError(
-                f"expected must be the item that get() returned, or None, not {expected!r}"
+                "the argument 'expected' must be the item that get() returned, or None if the "
+                f"key must not exist, not {expected!r}"
             )
         return await self._client.compare_and_set(
             key,

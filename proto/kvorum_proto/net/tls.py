@@ -125,7 +125,10 @@ class Tls:
                 if self._check is not None:
                     self._check(any_host, server)
                 return seen, loaded
-        raise TlsError(f"cannot use {files.certificate}: the TLS files keep changing; try again")
+        raise TlsError(
+            f"cannot use {files.certificate}: the TLS files keep changing while they are being "
+            "loaded; try again when the certificate, key and CA files are no longer being written"
+        )
 
     def client(self) -> ssl.SSLContext:
         """Return the `SSLContext` for outgoing connections, which verifies the peer's host name."""

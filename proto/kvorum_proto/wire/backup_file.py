@@ -386,7 +386,8 @@ class BackupReader:
         if len(preamble) < PREAMBLE.size:
             raise self._corrupt(
                 len(preamble),
-                "the file is truncated within its preamble (the file signature and format number)",
+                "the backup file is truncated within its preamble (the file signature and format "
+                "number)",
             )
         _, found = PREAMBLE.unpack(preamble)
         if found > FORMAT:
@@ -418,7 +419,11 @@ class BackupReader:
         start = self._offset
         left = self.size_bytes - start
         if left == 0:
-            raise self._corrupt(start, "the file is truncated before its trailer")
+            raise self._corrupt(
+                start,
+                "the backup file is truncated before its trailer (the block that ends every "
+                "backup)",
+            )
         head = self._file.read(BLOCK_HEAD.size)
         if len(head) < BLOCK_HEAD.size:
             raise self._corrupt(

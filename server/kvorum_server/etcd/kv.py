@@ -61,7 +61,8 @@ class KvService:
             except KvorumError as error:
                 if response.deleted:  # any other error would imply that nothing was deleted
                     raise UnknownOutcome(
-                        f"only a part of the range was deleted, so retry: {error}"
+                        "only a part of the range was deleted before an error occurred, so retry "
+                        f"the request to delete the remaining keys: {error}"
                     ) from None
                 raise
             add_deleted(response, result, context.keyspace)

@@ -166,7 +166,9 @@ class Gateway:
                     return self._open_local_stream(method, token)
                 if method == WATCH:
                     raise StreamBroken(
-                        "this node cannot serve the watch at the moment; try another node"
+                        "this node cannot serve the watch at the moment: it needs to forward the "
+                        "watch to another node, but was asked to forward it to itself; try "
+                        "another node"
                     )
             return await self._dial_node(address, method, token=token)
 

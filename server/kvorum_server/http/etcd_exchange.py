@@ -125,7 +125,10 @@ class JsonExchange(HttpExchange):
             async with asyncio.timeout(TRANSFER_SECONDS):
                 text = await self._read_object()
                 if text is not None and await self._read_object() is not None:
-                    raise invalid_json("this method accepts one object, but the body has several")
+                    raise invalid_json(
+                        "this method accepts one object, but the request body has several JSON "
+                        "objects; send each object in its own request"
+                    )
         except TimeoutError:
             reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
             raise EtcdError(kvorum_failure(Status.DEADLINE_EXCEEDED, reason)) from None
@@ -138,7 +141,10 @@ class JsonExchange(HttpExchange):
             except (web.RequestPayloadError, HttpProcessingError):
                 raise invalid_json("the body does not match its HTTP encoding headers") from None
             if not data and self._splitter.buffered_bytes:
-                raise invalid_json("the body ends in the middle of an object")
+                raise invalid_json(
+                    "the request body ends in the middle of an object, so it is not complete "
+                    "JSON; check for a missing closing brace"
+                )
             if not data:
                 break
             self._splitter.feed(data)

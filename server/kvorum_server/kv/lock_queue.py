@@ -233,8 +233,9 @@ class LockQueue:
                 raise Rejection(
                     ErrorCode.CONFLICT,
                     (
-                        "the transaction had reserved its keys, but the reservation has expired or "
-                        "was lost in a leader change; retry the transaction"
+                        "the transaction had reserved its keys to avoid repeated conflicts with "
+                        "other transactions, but the reservation has expired or was lost in a "
+                        "leader change; retry the transaction"
                     ),
                 )
             entry = self._add(ticket, footprint_of_part(request.part), log_time)
@@ -283,8 +284,8 @@ class LockQueue:
             raise Rejection(
                 ErrorCode.CONFLICT,
                 (
-                    "a stalled transaction has locked the keys; retry after that transaction times "
-                    "out and its locks are released"
+                    "the keys are locked by another transaction, which has stalled; retry after "
+                    "that transaction times out and its locks are released"
                 ),
             )
         return False

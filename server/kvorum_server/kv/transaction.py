@@ -145,8 +145,9 @@ class Transactions:
         if identity.primary == self._group and not prepare.participants:
             raise Rejection(
                 ErrorCode.INVALID_REQUEST,
-                "cannot prepare the transaction in its primary group, which only decides the "
-                "two-phase commit; send this group the commit decision instead",
+                "cannot prepare the transaction in its primary group (the Raft group that "
+                "decides whether it commits): in two-phase commit only the other groups prepare; "
+                "send this group the commit decision instead",
                 legacy_message="the primary decides and does not prepare",
             )
         if self._decisions.outcome(identity) != PENDING:

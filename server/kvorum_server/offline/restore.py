@@ -320,7 +320,8 @@ def _number(least: int, most: int) -> Callable[[str], int]:
     def number(word: str) -> int:
         if not (word.isascii() and word.isdigit() and least <= int(word) <= most):
             raise argparse.ArgumentTypeError(
-                f"the value {word!r} must be a number from {least} to {most}"
+                f"the option's value {word!r} is invalid; it must be a number from {least} to "
+                f"{most}"
             )
         return int(word)
 

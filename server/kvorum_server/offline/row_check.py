@@ -259,7 +259,8 @@ class RowCheck:
         if self._engine.get(self._current_prefix + rest) != version[:SUMMARY_BYTES]:
             raise InvalidRow(
                 "a large value is stored for a key, but that key does not exist or has a "
-                "different revision"
+                "different revision; large values have their own database rows, and this row is "
+                "orphaned"
             )
 
     def _complete(self, escaped: bytes, row: bytes) -> bytes:
@@ -289,8 +290,8 @@ class RowCheck:
         escaped, (revision,) = rest[: -REVISION.size], REVISION.unpack(rest[-REVISION.size :])
         if not escaped.endswith(KEY_END) or not row or revision > meta.revision:
             raise InvalidRow(
-                "the record of a past version of a key is empty, has a malformed key or is from a "
-                "future revision"
+                "a stored history record (a past version of a key) is corrupt: it is empty, has "
+                "a malformed key, or has a revision above the group's current revision"
             )
         match row[0]:
             case HistoryKind.POINTER:
@@ -368,8 +369,8 @@ class RowCheck:
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
                 raise InvalidRow(
-                    f"the change event of revision {revision} is misplaced: its header records a "
-                    "different storage position than the one where it was found"
+                    f"the stored change event of revision {revision} is misplaced: the position "
+                    "recorded in its header differs from its actual position in the database"
                 )
             if revision <= meta.compacted_revision:
                 continue
@@ -453,8 +454,8 @@ class RowCheck:
         self._check_transaction(rest, phase.transaction.number, phase.since)
         if self._engine.get(table_prefix(self._space, Table.PREPARED) + rest) is None:
             raise InvalidRow(
-                "a three-phase commit record is stored for a transaction that is not prepared in "
-                "this group"
+                "the stored transaction state is inconsistent: a three-phase commit record "
+                "exists for a transaction that is not prepared in this group"
             )
 
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:

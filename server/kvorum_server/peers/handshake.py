@@ -306,9 +306,8 @@ def _conflicting_option(own: LocalNode, other: PeerHello) -> str | None:
 def _reject_removed(own: LocalNode, other: PeerHello) -> None:
     if other.name in {member.name for member in own.members}:
         raise Removed(
-            f"the node {other.name} that used this data directory was removed from the cluster of "
-            f"{own.name}, and another node now has its name; stop the removed node and delete its "
-            "data directory"
+            f"the node {other.name} was removed from the cluster of {own.name}, and another node "
+            "now has its name; stop the removed node and delete its data directory"
         )
     raise Removed(
         f"{other.name} was removed from the cluster of {own.name}; to bring it back, give it "

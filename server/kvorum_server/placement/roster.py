@@ -361,8 +361,8 @@ class Roster:
             raise CatalogRejection(f"there is no partition {command.group}")
         if placement.version != command.version:
             raise CatalogRejection(
-                f"the replica placement of group {command.group} has changed since this move was "
-                "planned"
+                f"cannot move the replicas of group {command.group}: its replica placement has "
+                "changed since this move was planned; plan the move again"
             )
         seated = {seat.identity for seat in command.seats}
         if len(seated) < len(command.seats) or not seated <= set(self.members):
@@ -385,7 +385,8 @@ class Roster:
         known = self.reports.get(report.group)
         if report.group not in self.placements:
             raise CatalogRejection(
-                f"cannot record the reported voters and learners: there is no group {report.group}"
+                "cannot update the list of voters and learners in the cluster metadata: there is "
+                f"no group {report.group}"
             )
         if known is not None and report.index <= known.index:
             return

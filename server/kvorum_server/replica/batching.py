@@ -168,8 +168,9 @@ def admit(
             if _has_unknown_fields(submission):
                 rejections[position] = error_result(
                     MALFORMED,
-                    "the command has fields that this cluster's feature level does not define; "
-                    "use a client of the cluster's version",
+                    "the command has fields that this cluster does not support at its current "
+                    "feature level; use a client of the cluster's version, or upgrade the "
+                    "cluster and raise its level with 'kvorum cluster level'",
                 )
         if not rejections:
             return _all_malformed(

@@ -187,7 +187,7 @@ class ReadOnlyDisk:
         self._descriptors: list[LocalFile] = []
         self._lock: int | None = None
         if not path.is_dir():
-            raise DirectoryUnusable(str(path), "the directory does not exist")
+            raise DirectoryUnusable(str(path), "the data directory does not exist")
         try:
             self._lock = os.open(path / LOCK_NAME, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:

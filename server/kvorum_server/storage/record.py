@@ -395,7 +395,9 @@ def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record
     try:
         return _decode(kind, group, replica, body)
     except struct.error as error:
-        raise CorruptRecord(f"a record of kind {kind} is malformed: {error}") from error
+        raise CorruptRecord(
+            f"a write-ahead log record of kind {kind} is malformed and cannot be decoded: {error}"
+        ) from error
 
 
 def _decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record:
@@ -445,7 +447,8 @@ def decode_configuration(encoded: bytes) -> Configuration:
         return Configuration.decode(encoded)
     except DecodeError as error:
         raise CorruptRecord(
-            f"a record contains a malformed group configuration: {error}"
+            "a write-ahead log record contains a malformed group configuration (the list of Raft "
+            f"voters and learners): {error}"
         ) from error
 
 

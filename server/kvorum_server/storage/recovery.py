@@ -188,8 +188,8 @@ class LogReader:
                     raise WalDamage(
                         segment_name(expected),
                         0,
-                        "the segment is missing: the numbered files of the write-ahead log have a "
-                        "gap",
+                        "the segment is missing: the write-ahead log has segment files with "
+                        "lower and higher numbers, but not this file",
                     )
                 file = disk.open(segment_name(number))
                 opened.callback(file.close)
@@ -201,8 +201,8 @@ class LogReader:
                 raise WalDamage(
                     segment_name(missing),
                     0,
-                    "the segment is missing: the write-ahead log had this file earlier, but now "
-                    "ends before it",
+                    "the segment is missing: this file was at the end of the write-ahead log, "
+                    "but no longer exists in the log directory",
                 )
             self._check_claims()
             opened.pop_all()

@@ -282,7 +282,9 @@ async def _listen(host: str, port: int) -> list[socket.socket]:
                 sockets.append(listening)
         if not sockets:
             raise OSError(
-                errno.EADDRNOTAVAIL, "the host name does not resolve to an address of this machine"
+                errno.EADDRNOTAVAIL,
+                f"the host name {host} does not resolve to an address of this machine, so the "
+                "node cannot listen on it",
             )
     except OSError:
         for listening in sockets:

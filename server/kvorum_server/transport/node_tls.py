@@ -90,8 +90,9 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
         if names.node != config.name:
             raise TlsError(
                 f"{config.tls_certificate} is not the certificate of {config.name}: it needs the "
-                f"DNS name {node_host(config.name)}; KVORUM_TLS_CERTIFICATE, which clients use as "
-                "well, overrides the configuration file"
+                f"DNS name {node_host(config.name)}; set tls_certificate to this node's "
+                "certificate, and check that the environment variable KVORUM_TLS_CERTIFICATE "
+                "does not override that option"
             )
 
     try:

@@ -243,7 +243,7 @@ def test_truncated_file_is_rejected() -> None:
             whole = [start for start in starts if start <= size]
             assert error.offset == (whole[-1] if whole else size)
         if size in starts:
-            assert "the file is truncated before its trailer" in str(error)
+            assert "the backup file is truncated before its trailer" in str(error)
 
 
 def test_trailing_bytes_are_rejected() -> None:

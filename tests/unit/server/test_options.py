@@ -88,7 +88,7 @@ def test_sizes_and_durations_accept_suffixes(flag: str, text: str, value: int) -
 
 def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
     file = write(tmp_path / "node.toml", "sessions_max = 'x'\n")
-    expected = "'x'; the value must be an integer of at least 1"
+    expected = "'x'; the option sessions_max must be an integer of at least 1"
     assert reason(["--sessions-max", "x"]) == f"--sessions-max is {expected}"
     assert reason([], {"KVORUM_SESSIONS_MAX": "x"}) == f"KVORUM_SESSIONS_MAX is {expected}"
     assert reason(["--config", file]) == f"sessions_max in {file} is {expected}"
@@ -96,21 +96,21 @@ def test_invalid_value_error_has_source_and_remedy(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "-1", "0", "1.5", "1e3", "ten", "5 apples", "9" * 5000, "٣"])
 def test_invalid_count_is_rejected(text: str) -> None:
-    assert "the value must be an integer of at least 1" in reason(["--partitions", text])
+    assert "partitions must be an integer of at least 1" in reason(["--partitions", text])
 
 
 @pytest.mark.parametrize("literal", ["true", "1.5", "[1]", "2026-01-01"])
 def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> None:
     number = write(tmp_path / "number.toml", f"tick_ms = {literal}\n")
     text = write(tmp_path / "text.toml", f"name = {literal}\n")
-    assert "the value must be an integer of at least 1" in reason(["--config", number])
-    assert "the value must be a quoted string" in reason(["--config", text])
+    assert "tick_ms must be an integer of at least 1" in reason(["--config", number])
+    assert "the option name must be a quoted string" in reason(["--config", text])
 
 
 def test_size_suffix_on_duration_is_rejected() -> None:
     assert reason(["--tick-ms", "1MiB"]) == (
-        "--tick-ms is '1MiB'; the value must be an integer of at least 1, with or without d, h, "
-        "min, s, ms, m"
+        "--tick-ms is '1MiB'; the option tick_ms must be an integer of at least 1, with or "
+        "without d, h, min, s, ms, m"
     )
 
 
@@ -146,7 +146,7 @@ def test_toml_array_is_accepted_for_list_options(tmp_path: Path) -> None:
     assert (config.initial_cluster, config.audit_prefixes) == ("n1=a:1,n2=b:1", "")
     for items in ('["a,b"]', "[1]", '[""]'):
         file = write(tmp_path / "bad.toml", f"audit_prefixes = {items}\n")
-        assert "each array item must be" in reason(["--config", file])
+        assert "must be a non-empty quoted string without a comma" in reason(["--config", file])
 
 
 def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
@@ -262,7 +262,7 @@ def test_invalid_choice_is_rejected(name: str) -> None:
     expected = " or ".join(CHOICES[name])
     assert (
         reason([flag_of(name), "loud"])
-        == f"{flag_of(name)} is 'loud'; the value must be {expected}"
+        == f"{flag_of(name)} is 'loud'; the option {name} must be {expected}"
     )
 
 

@@ -196,7 +196,11 @@ class Call:
         if end > PREFIX_BYTES + MESSAGE_BYTES_MAX:
             raise too_large()
         if self.kind != PLAIN and (end < len(buffer) or (self.is_half_closed and not buffer)):
-            raise BadRequest(Status.UNIMPLEMENTED, "this method needs exactly one request message")
+            raise BadRequest(
+                Status.UNIMPLEMENTED,
+                "this gRPC method needs exactly one request message, but the client sent none or "
+                "several",
+            )
         is_complete = self.is_half_closed or (self.kind == UNARY_OPEN and end == len(buffer))
         if not is_complete or self.handler is None:
             return

@@ -216,7 +216,8 @@ def test_a_missing_segment_is_named(tmp_path: Path) -> None:
     finding = only_finding(checked(tmp_path))
     assert (finding.file, finding.offset) == (f"log/{missing.name}", 0)
     assert finding.message == (
-        "the segment is missing: the numbered files of the write-ahead log have a gap"
+        "the segment is missing: the write-ahead log has segment files with lower and higher "
+        "numbers, but not this file"
     )
 
 

@@ -82,7 +82,7 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
                 MEMBER, removed=frozenset({2}), members=(Contact("h2:7400", "n2", 8),)
             ),
             hello(),
-            "n2 that used this data directory was removed .* another node now has its name",
+            "the node n2 was removed .* another node now has its name",
         ),
         (
             dataclasses.replace(MEMBER, level=2, expected=frozenset({"n4"})),
