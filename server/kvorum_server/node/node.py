@@ -51,6 +51,7 @@ from kvorum_server.initial_cluster import split_address
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.node.audit_log import AuditLog
 from kvorum_server.node.certificates import Certificates
+from kvorum_server.node.cycle_collector import CycleCollector
 from kvorum_server.node.health import Absences, Health
 from kvorum_server.node.last_backups import LastBackups
 from kvorum_server.node.local_member import LocalMember, named_others
@@ -211,6 +212,7 @@ class Node:
         core, manager = self.core, self.core.manager
         self.absences = Absences(self._loop.time())
         self.last_backups = LastBackups(self.config.data)
+        self._cycle_collector = CycleCollector()
         self.clock_steps = ClockSteps(time.time(), boot_time())
         self.certificates = Certificates(self._tls)
         manager.node_using = self._node_using
@@ -532,6 +534,7 @@ class Node:
         now = self._directory_at = self._loop.time()
         self._directory_monitor.check()
         self._rejections.log_new(self._log, now)
+        self._cycle_collector.collect_if_due(self._server.closed_connections)
         manager = self.core.manager
         self.absences.update(manager.peers, now)
         manager.record_backups(self.last_backups.unrecorded(manager.directory.catalog, time.time()))

@@ -158,6 +158,11 @@ class Server:
             },
         }
 
+    @property
+    def closed_connections(self) -> int:
+        """The number of accepted connections that have closed."""
+        return self._listener.closed_connections
+
     async def start(self) -> None:
         """Start serving. Raise PortInUse if the listen address cannot be bound."""
         await self._listener.start(self._config.listen)

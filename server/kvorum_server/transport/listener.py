@@ -94,6 +94,8 @@ class Listener:
         self._connections: set[Connection] = set()
         self._sockets: list[socket.socket] = []
         self._unauthenticated = unauthenticated
+        self.closed_connections = 0
+        """The number of accepted connections that have closed."""
 
     async def start(self, address: str) -> None:
         """Start accepting connections. Raise PortInUse if `address` cannot be bound."""
@@ -183,10 +185,15 @@ class Listener:
                 unauthenticated=self._unauthenticated,
                 tls_policy=self._tls_policy,
                 drop=partial(_shut_down, accepted),
-                on_end=self._connections.discard,
+                on_end=self._forget,
             )
             self._connections.add(connection)
             self._opening.add(self._spawn(self._open(accepted, connection)))
+
+    def _forget(self, connection: Connection) -> None:
+        if connection in self._connections:
+            self._connections.remove(connection)
+            self.closed_connections += 1
 
     async def _open(self, accepted: socket.socket, connection: Connection) -> None:
         """Perform the TLS handshake, if the client starts one, and start protocol detection."""
