@@ -7,6 +7,7 @@ keeps none in memory, so that growth of its memory indicates a leak in a client.
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import random
 import sys
@@ -100,6 +101,7 @@ class Load:
             self._repeat("documents", DOCUMENT_RATE, self._replace_document),
             self._repeat("transfers", TRANSFER_RATE, self._transfer),
             self._repeat("visitors", VISITOR_RATE, self._visit),
+            self._collect_garbage(),
             self._repeat("cleanup", 0.5, self._delete_old_generations),
         ]
 
@@ -125,6 +127,12 @@ class Load:
                 await asyncio.wait_for(self._stopping.wait(), due - time.monotonic())
             if self._stopping.is_set() and may_stop():
                 return
+
+    async def _collect_garbage(self) -> None:
+        """Collect regularly, so that the samples show retained memory, not collector timing."""
+        gc.freeze()  # Without the imported modules, a collection is too short to affect p99.
+        async for _ in self._rounds(0.1):
+            gc.collect()
 
     # --- Operations and events that are checked after the run ---
 
