@@ -206,12 +206,10 @@ def open_client(
 
 
 def login_of(chosen: Settings) -> tuple[str | None, str | None, str | None]:
-    """Return `(user, password, password_file)` for logging in, based on the CLI's global options.
-    Prompt for the password if necessary.
+    """Return the client's `(user, password, password_file)` arguments from the global options.
 
-    Prompt for the password if necessary.
-
-    None leaves a value to the environment variables.
+    Prompt for the password if necessary. If an element is None, the client reads that setting from
+    its environment variable.
     """
     variables = {**os.environ, **chosen.variables}
     user = variables.get(USER_VARIABLE) or None

@@ -73,11 +73,11 @@ def grow(nodes: int, data: Path) -> None:
 
 
 def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
-    """Return the TLS settings for connecting to a local cluster, or False if it uses plaintext. A
-    client certificate that the user has configured overrides the one from ``kvorum up``.
+    """Return the TLS settings for connecting to the local `cluster`, or False for plaintext.
 
-    Environment variables apply only if they name this cluster's CA, because the shell may be set up
-    for another cluster.
+    By default, the client certificate is the one that ``kvorum up`` issued. A certificate given on
+    the command line overrides it. A certificate from environment variables overrides it only if the
+    configured CA is this cluster's CA, because the shell may be set up for another cluster.
     """
     own, chosen = cluster.tls, settings()
     if not own:

@@ -133,10 +133,11 @@ async def _run(t: Transaction, operation: Operation) -> OperationResult:
 
 
 async def _scan(t: Transaction, scan: Scan) -> ScanResult:
-    """Read a range of keys inside a cross-partition transaction. The result has the same form as
-    that of a range read in ``AsyncClient.txn``.
+    """Run the range read `scan` in the transaction `t`, which may span partitions.
 
-    A count ignores the limit, and a scan that stops at its limit reports the next key.
+    The result has the same form as in ``AsyncClient.txn``. If `scan.count_only` is set,
+    `scan.limit` is ignored. If the limit truncates the result, its `next_key` is the first key that
+    was omitted.
     """
     limit = 0 if scan.count_only else scan.limit
     found = t.scan(

@@ -44,10 +44,11 @@ class ClusterEndpoints:
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Record `addresses` as the addresses of the current cluster members.
+        """Store `addresses` as the addresses of the current cluster members.
 
-        Behind a proxy or a forwarded port, loopback addresses are omitted: they refer to another
-        machine, and locally they could lead to a different cluster.
+        Omit loopback addresses if the cluster is reached through a proxy or a forwarded port. Such
+        addresses are then valid only on the node's machine. On this machine, they could lead to a
+        different cluster.
         """
         members = dict.fromkeys(addresses)
         self._is_direct |= not set(map(_plain, self._typed)).isdisjoint(map(_plain, members))
@@ -65,11 +66,10 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Keep this object's list of cluster member addresses up to date around an `async with`
-        block. The addresses come from `client`.
+        """Refresh the stored member addresses at the start and the end of an `async with` block.
 
-        They are updated in the background when `client` first connects, and again when the block
-        ends. Neither update waits for an unreachable cluster.
+        The first refresh runs in the background, as soon as `client` has connected. The second runs
+        only if the first succeeded. An unreachable cluster therefore never delays the block.
         """
         has_reached = False
 
@@ -91,11 +91,10 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Acquire a lock or a queue job, and yield it. `taking` is the context manager that
-        performs the acquisition.
+        """Enter the context manager `taking`, and yield the lock or queue job that it acquires.
 
-        The stored addresses of the cluster members are refreshed after the acquisition, because
-        waiting for it may take long.
+        Before yielding, refresh the stored addresses of the cluster members from `client`. The
+        members may have changed during a long wait.
         """
         async with self.following(client), taking as held:
             await self.refresh(client)

@@ -42,11 +42,10 @@ def now() -> float:
 
 
 def new_marker() -> str:
-    """Return a unique string with which to find the processes of one command later.
+    """Return a unique string that identifies the processes of one child command.
 
-    The command and its descendants inherit the string in an environment variable.
-
-    The value starts with the session ID that the command inherits.
+    The caller puts the string in an environment variable, which the command and its descendants
+    inherit. The string starts with this process's POSIX session ID, which they also inherit.
     """
     return f"{os.getsid(0)}:{os.urandom(8).hex()}"
 
@@ -102,23 +101,21 @@ def end(leader: int, marker: str, until: float) -> None:
 
 
 def groups_below(leader: int, marker: str = "") -> set[int]:
-    """Return the process group IDs of a process and of its descendants. `leader` is the PID of that
-    process.
+    """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
-    Processes that have `marker` in their environment count as descendants. Jobs of an interactive
-    shell and commands under ``timeout`` have their own groups. Daemons that started a new session
-    and processes of other users cannot be reached.
+    A process also counts as a descendant if it has the string `marker` in its environment. There
+    can be several groups, because interactive shells and the ``timeout`` command create new ones.
+    The caller cannot use the result to stop daemons that started a new POSIX session, or processes
+    of other users.
     """
     return {leader, *process_tree_of([leader], marker).values()}
 
 
 def process_tree_of(ancestors: Iterable[int], marker: str = "") -> dict[int, int]:
-    """Return a map from PID to process group ID for all processes of one child command, including
-    descendants.
+    """Return a dict from PID to process group ID for `ancestors` and all their descendants.
 
-    The command's processes are `ancestors` and those with `marker` in their environment.
-
-    Each ancestor is assumed to lead its own group.
+    `ancestors` are PIDs. Each is assumed to be the leader of its own process group. Processes that
+    have the string `marker` in their environment are included too, with their descendants.
     """
     processes = list(_processes())
     family = {ancestor: ancestor for ancestor in ancestors}

@@ -288,10 +288,11 @@ class LocalCluster:
         return [node for node in self.manifest.nodes if node.name in processes]
 
     def processes(self) -> dict[str, set[int]]:
-        """Return the PIDs of each running node, and reap exited children.
+        """Return the PIDs of each running node, by node name. Also reap exited child processes.
 
-        A node briefly has two PIDs after a duplicate start. Child processes are tracked directly,
-        because a new process may not have its command line yet.
+        A node that was started twice briefly has two PIDs. Nodes are recognized by their command
+        lines. Children of this process are also recognized by PID, because a process that has just
+        started may not show its command line yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()
@@ -313,10 +314,11 @@ class LocalCluster:
         self.start(node for node in newcomers if node.name not in running)
 
     def forget(self, node: LocalNode) -> None:
-        """Delete `node` from ``cluster.json`` and rename its data directory. Call this after the
-        node's cluster membership has been removed.
+        """Remove `node` from the node list in ``cluster.json``, and rename its data directory.
 
-        The name of a joined node can be reused. Initial members stay in ``--initial-cluster``.
+        Call this after the node was removed from the cluster's membership. If the node was added
+        after bootstrap, its name can be reused. Otherwise it stays in the servers'
+        ``--initial-cluster`` option.
         """
         self._move_aside(node, "removed")
         if not node.joined:

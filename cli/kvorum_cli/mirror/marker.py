@@ -27,9 +27,10 @@ OWN_REVISIONS_MAX = 100
 
 
 class Marker(NamedTuple):
-    """A mirror's record of its last write to one partition of the destination cluster. The record
-    is stored in a key of that partition. Default field values mean that the key is absent or
-    unreadable.
+    """A record of the last write that ``kvorum mirror`` made to one destination partition.
+
+    The record is stored under a bookkeeping key in that partition. If that key is absent or cannot
+    be parsed, all fields have their default values.
     """
 
     origin: str = ""
@@ -67,8 +68,10 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether a change in the destination cluster is exempt from the check for writes by
-        other clients. It is exempt if the mirror made it or has already checked its revision.
+        """Return whether the change `entry` needs no check for a write by another client.
+
+        `entry` is a change in the destination cluster. It needs no check if the mirror wrote it, or
+        if its revision has already been checked.
         """
         return (
             entry.revision <= self.checked
@@ -77,9 +80,11 @@ class Marker(NamedTuple):
         )
 
     def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
-        """Return a copy of this record that exempts more revisions from the check for writes by
-        other clients. `checked` is the highest revision checked so far. `written` lists revisions
-        that the mirror wrote itself.
+        """Return a copy of this record with updated `checked` and `own_revisions` fields.
+
+        The mirror checks that no other client writes to the destination cluster. `checked` is the
+        revision up to which that check is complete. `written` lists revisions that need no check,
+        because the mirror wrote them.
         """
         checked = max(checked, self.checked)
         own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
@@ -166,8 +171,10 @@ class Markers:
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether a change in the destination cluster is exempt from the check for writes by
-        other clients. It is exempt if a mirror made it or has already checked its revision.
+        """Return whether the change `entry` needs no check for a write by another client.
+
+        `entry` is a change in the destination cluster. It needs no check if a mirror wrote it, or
+        if its revision has already been checked.
         """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -177,10 +184,13 @@ class Markers:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write `entries` to one partition of the destination cluster. The same txn updates the
-        mirror's bookkeeping key. Raise Stop if another mirror has taken over.
+        """Write `entries` to `partition` of the destination cluster, in one txn.
 
-        `large_key` is a key that the caller will write next, outside a txn.
+        The txn also updates the partition's marker key, which records the mirror's last write.
+        Raise Stop if another mirror process has overwritten the marker key.
+
+        `large_key` names a key that the caller will write next with a plain put. The marker records
+        it, so that the put is not mistaken for another client's write.
         """
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])

@@ -68,9 +68,10 @@ class Session:
         self._buffered_bytes = 0
 
     async def copy(self, *, overwrite: bool) -> None:
-        """Make the destination equal to a snapshot of the source.
+        """Make the mirrored keys in the destination cluster equal to a snapshot of the source.
 
-        Without `overwrite`, raise Stop if the destination holds keys of other clients.
+        Unless `overwrite` is set, raise Stop if another client has written any of these keys in the
+        destination cluster.
         """
         source, destination, prefix = self._source, self._destination, self._scope.prefix
         before = await destination.revisions(prefix)

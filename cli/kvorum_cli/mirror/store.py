@@ -45,8 +45,9 @@ class LeaseState(NamedTuple):
 
 
 class Interrupted(Stop):
-    """The mirror cannot continue for now, because the source or destination cluster is unavailable
-    or has compacted a revision that the mirror was reading. It can start again.
+    """A temporary failure of ``kvorum mirror``, after which copying can be restarted.
+
+    Either a cluster is unavailable, or it has compacted a revision that the mirror was reading.
     """
 
     def __init__(self, line: str) -> None:
