@@ -73,11 +73,11 @@ Twin = Callable[[B, LoopThread], W]
 def _derived(
     method: Callable[..., Any], run: Callable[[Blocking[Any], Callable[[], Any]], Any]
 ) -> Any:
-    """Return a method for a blocking wrapper class, such as `BlockingLock`. The new method has the
-    name, signature and docstring of `method`, which belongs to the wrapped asyncio class.
+    """Wrap `method` of an asyncio class for use in a blocking class, such as `BlockingLock`.
 
-    The wrapper binds its arguments to `method` and passes the bound call to `run`, which executes
-    it. Callable arguments are wrapped so that they run in the calling thread.
+    The new method has the name, signature and docstring of `method`. It calls `run(self, call)`,
+    where `call` is `method` with all arguments bound. Any callback among the arguments runs in the
+    application's thread, not in the event loop's thread.
     """
 
     def call(self: Blocking[Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -113,11 +113,11 @@ def acquiring(
     method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]],
     release: Callable[[A], Coroutine[Any, Any, object]],
 ) -> Method[A, P, T]:
-    """Create a blocking version of a coroutine method that acquires a resource, such as
-    `Lock.acquire`. An interrupt, such as Ctrl-C, does not leak the resource.
+    """Create a blocking version of an async `method` that acquires a resource, such as a lock.
 
-    A result of False means that nothing was acquired. If the thread is interrupted after the
-    acquisition, `release` releases it.
+    If an interrupt such as Ctrl-C arrives after the acquisition, call `release` so that the
+    resource does not leak. `release` is not called if `method` returned False, which means that it
+    acquired nothing.
     """
 
     def run(self: Blocking[A], call: Callable[[], Any]) -> Any:
@@ -128,10 +128,10 @@ def acquiring(
 
 
 def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Method[A, P, T]:
-    """Create a blocking version of a coroutine method that releases a resource, such as
-    `Lock.release`. A single interrupt, such as Ctrl-C, does not cancel the release.
+    """Create a blocking version of an async `method` that releases a resource, such as a lock.
 
-    The first interrupt waits for the release instead of cancelling it; a second one does not wait.
+    After an interrupt such as Ctrl-C, the blocking version still waits for the release to finish. A
+    second interrupt ends that wait.
     """
 
     def call(self: Blocking[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -209,11 +209,12 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Expose a property of an asyncio SDK class on that class's blocking wrapper. The argument `of`
-    is the original property.
+    """Return a property for a blocking wrapper that reads the asyncio object's property `of`.
 
-    Type checkers see an argument such as `Lock.token` as a function that takes a `Lock`. The
-    property is read in the caller's thread, so it must not modify anything or wait.
+    `of` is read in the application's thread, so it must not modify anything or wait. If `twin` is
+    given, it converts the value to a blocking wrapper.
+
+    Type checkers treat a property such as `Lock.token` as a function that takes a `Lock`.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -274,13 +275,14 @@ _exit, _exit_without_with = releasing(_leave), releasing(_leave_without_with)
 
 
 class _Exit:
-    """A descriptor that implements `__exit__` for blocking context managers.
+    """A descriptor that provides an interrupt-safe `__exit__` for blocking context managers.
 
-    It ensures that the cleanup runs even if a signal such as Ctrl-C interrupts the call.
+    A signal handler can raise an exception, such as `KeyboardInterrupt`, before the first line of
+    `__exit__` runs. An ordinary method would then skip its cleanup.
 
-    A `with` statement looks up `__exit__` before entering, calls it after the block, and then drops
-    it. If a signal handler raises at the very start of that call, none of it runs. A weak reference
-    callback then performs the exit when the callable is dropped.
+    This descriptor returns a new callable for each `with` statement. The statement holds that
+    callable from before the block until after the exit. When the callable is freed, a weak
+    reference callback runs the cleanup if it was skipped.
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:

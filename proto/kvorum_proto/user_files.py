@@ -46,10 +46,11 @@ def encoding_of(data: bytes) -> str:
 
 
 def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
-    """Expand a leading ``~`` in `path`.
+    """Return `path` with a leading ``~`` expanded to the home directory.
 
-    If the path exists under a directory literally named ``~``, call `warn` and keep it, so that
-    data stored there by an older release is still found. ``./~`` always refers to that directory.
+    Older releases did not expand ``~``, and may have stored data in a directory with that literal
+    name. If `path` exists there, call `warn` and return `path` unexpanded. A path that starts with
+    ``./~`` is never expanded.
     """
     literal = Path(path)
     if not re.match("~(/|$)", str(path)):

@@ -100,11 +100,10 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Queue requests for resending if the nodes that received them have stopped responding.
-        `calls` are requests that have already waited too long for a response.
+        """Queue the overdue requests `calls` for resending if their nodes have stopped responding.
 
-        Each such node is marked as possibly failed. A call is queued only if all nodes that
-        received it are marked.
+        First mark each node that has been silent for too long as possibly failed. Then queue a
+        request only if every node to which it was sent has that mark.
         """
         for call in calls:
             for link in call.carriers:

@@ -168,11 +168,13 @@ class QueryCall(Call):
 class CommandCall(Call):
     """A write request, with the state that is needed to retry it.
 
-    `encoded` is empty until the request is first sent. `sequence` is its number in the client
-    session, or 0 without a session. A `repeatable` command may be resent when a carrier is lost.
-    That is safe with a session, because the group recognizes the sequence and returns the stored
-    result. An `urgent` command, such as a lease renewal, has priority in the client and in the
-    node.
+    `encoded` is the serialized request; it is empty until the request is first sent. `sequence` is
+    the request's number in the client session, or 0 without a session.
+
+    If `repeatable` is true, the request may be resent after its connection breaks. A session makes
+    this safe: the Raft group recognizes the sequence number and returns the stored result.
+
+    If `urgent` is true, the client and the node give the request priority. Lease renewals use this.
     """
 
     __slots__ = ("batch", "encoded", "repeatable", "sequence", "session", "uncertain", "urgent")
@@ -232,11 +234,10 @@ class CommandCall(Call):
         self.repeatable = repeatable
 
     def leave_session(self) -> None:
-        """Remove the session id and sequence number from this write request, so that it can be
-        resent in a new client session. The cluster uses these two values to detect duplicate
-        writes.
+        """Detach this write from its client session, so that it can be resent in a new session.
 
-        The command must not have reached the log.
+        This clears the session and the sequence number, by which the cluster detects duplicate
+        writes. Call this only if the write cannot have reached the Raft log.
         """
         assert not self.maybe_applied, "a call that may be applied keeps its session"
         self.session = None
@@ -244,11 +245,11 @@ class CommandCall(Call):
         self.encoded = b""
 
     def start_over(self, _: wire.Error) -> None:
-        """Discard the sequence number of this rejected write, so that the retry gets a new number.
-        The cluster treats writes with the same sequence number as duplicates.
+        """Discard the sequence number of this rejected write, so that its retry gets a new one.
 
-        With the old number, the cluster would return the stored rejection again. Copies that are
-        still in flight can only get the same rejection, and are ignored.
+        The cluster would treat a retry with the old number as a duplicate, and return the same
+        rejection again. For the same reason, responses to attempts that are still in flight are
+        ignored.
         """
         if self.session is None:
             return
@@ -264,9 +265,10 @@ Request: TypeAlias = CommandCall | QueryCall
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:
-    """Return a request to open a client session, which lets the cluster detect retried writes. The
-    request copies its Raft group and deadline from the write that needs the session (the argument
-    `waiting`).
+    """Return a request that opens a client session for the pending write `waiting`.
+
+    A session lets the cluster detect retried writes. The new request has the same Raft group and
+    deadline as `waiting`.
     """
     batch = wire.CommandBatch()
     batch.submissions.add().session_open.SetInParent()
@@ -293,12 +295,14 @@ def opened_session(opening: CommandCall, principal: int) -> ClientSession:
 
 
 def failure_at_deadline(call: Request, circumstances: str, reachable: bool) -> KvorumError:
-    """Return the exception for a request that has timed out. A write that may have been applied
-    gets `UnknownOutcome`. A request that a node has rejected gets that node's error. Other requests
-    get `DeadlineExceeded` or `Unavailable`.
+    """Return the exception to raise for the request `call`, which has timed out.
 
-    `circumstances` describes the endpoints. `reachable` is whether one of them is known to serve
-    the group.
+    For a write that may have been applied, return `UnknownOutcome`. Otherwise, if a node rejected
+    the request, return that node's error. Otherwise return `DeadlineExceeded` if the request is in
+    flight or `reachable` is true, and `Unavailable` if not.
+
+    `reachable` is whether any endpoint is known to serve the request's Raft group. `circumstances`
+    describes the state of the endpoints, for the error message.
     """
     name, seconds = call.request, f"{call.timeout:g} s"
     if isinstance(call, CommandCall) and call.maybe_applied:

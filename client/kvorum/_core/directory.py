@@ -109,11 +109,11 @@ class Directory:
             link.unwanted |= link.is_dead(now)
 
     def forget(self) -> list[Link]:
-        """Remove the connections to obsolete node addresses, and return those connections. Keep any
-        that are still opening or have requests in flight.
+        """Remove and return the connections whose addresses are obsolete.
 
-        An endpoint is needed while it is configured, is a member or is listed in DNS. The caller
-        must remove these links from its routes.
+        An address is obsolete if it is not configured, not a member's address and not listed in
+        DNS. A connection is kept while it is opening or has requests in flight. The caller must
+        remove the returned connections from its request queues (`Route` objects).
         """
         if not self._may_forget:
             return []
@@ -128,12 +128,12 @@ class Directory:
 
     @staticmethod
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
-        """Return an error message if the connection `link` reached a node that is not the member
-        registered at the dialed address. Otherwise return None. `hello` is the handshake message in
-        which the node identifies itself.
+        """Return an error message if the connection `link` reached the wrong node, otherwise None.
 
-        This happens with outdated DNS records or after a member has moved. Keeping the stream would
-        hide the member that the address belongs to.
+        `hello` is the node's handshake. The node is the wrong one if its handshake shows that the
+        dialed address belongs to another member. This happens with outdated DNS records, or after a
+        member has moved. If the connection stayed open, the client would never reach that other
+        member.
         """
         if hello.address in ("", link.address) or link.address not in hello.addresses:
             return None
@@ -219,12 +219,10 @@ class Directory:
         is_lost = route.steps >= LOST_STEPS
 
         def cost(position: int) -> tuple[bool, bool]:
-            """Return a sort key for choosing the node to send a Raft group's requests to. The node
-            with the lowest key is tried first. `position` is the node's index in `links`, the list
-            of candidate connections.
+            """Return the sort key of the connection `links[position]`; the lowest is tried first.
 
-            Recently unresponsive nodes sort last, because trying one may cost a timeout. Ties are
-            broken in favor of nodes that have a replica of the Raft group.
+            Nodes that were recently unresponsive sort last, because trying one may cost a timeout.
+            Among equally responsive nodes, those with a replica of the Raft group sort first.
             """
             link = links[position]
             has_no_replica = not is_lost and not self.may_hold(route.group, link.address)
@@ -287,9 +285,9 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Choose the next usable replica, in round-robin order, for reads that accept stale data.
-        `route` is the queue of those reads. `link` is the connection to the previously chosen
-        replica.
+        """Direct the stale reads queued in `route` to the next usable replica.
+
+        Replicas are chosen in round-robin order, starting after the connection `link`.
         """
         links = list(self._links.values())
         after = links.index(link) + 1

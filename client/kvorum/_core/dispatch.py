@@ -531,10 +531,11 @@ class Dispatcher:
         return True
 
     def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Handle `error`, which reports that a node cannot serve the Raft group of `call`. Return
-        whether to resend the call.
+        """Return whether to resend `call` after a node has rejected it with `error`.
 
-        The command was never appended, or, for UNCERTAIN, was appended by a deposed leader.
+        The error means that the node cannot serve the request's Raft group. If the error code is
+        UNCERTAIN, the node appended the write to its log and then lost the leadership, so the write
+        may still be applied. With any other code, nothing was appended.
         """
         if call.promise.done():
             return False
@@ -548,10 +549,11 @@ class Dispatcher:
         return all(carrier.suspect for carrier in call.carriers)
 
     def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:
-        """Check the node that receives the requests in the queue `route`. Search for another node
-        if connecting to it takes too long, or if it has stopped responding.
+        """Switch the request queue `route` to another node if its current node is unresponsive.
 
-        A stopped process is indistinguishable from a slow one, and resending is harmless.
+        A node is unresponsive if connecting to it takes too long, or if it has stopped responding.
+        It may only be slow, but the client cannot detect that, and resending the requests is
+        harmless.
         """
         target = route.target
         if target is None:

@@ -22,14 +22,13 @@ FRAME_REQUESTS_MAX = 1024
 def next_frame(
     route: Route, link: Link, now: float, prepare: Callable[[CommandCall, float], bool]
 ) -> bytes | None:
-    """Build the next message to send to a node, and return its bytes. Return None if no request can
-    be sent now.
+    """Remove a batch of requests from the queue `route`, and return them as one serialized message.
 
-    The message holds a batch of requests, which are removed from the queue `route`. `link` is the
-    connection to the node.
+    The message is for the connection `link`. Return None if no request can be sent now.
 
-    `prepare` encodes a command. It may also settle the command, queue a `SessionOpen` ahead of it,
-    or return False, in which case commands wait and queries overtake them.
+    `prepare` is called to encode each write that is not encoded yet. Instead of encoding the write,
+    it may complete the write's future, or queue a request to open a client session first. It may
+    also return False. The writes then stay in the queue, but reads are still sent.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:

@@ -73,7 +73,8 @@ class Namespace:
     def _contains(self, key: bytes) -> bool:
         """Return whether `key`, as stored in the cluster, belongs to this namespace.
 
-        For the internal key of a lock, queue or other recipe, the recipe's name is checked.
+        Locks, queues and similar objects use internal keys that contain the object's name. Such a
+        key belongs to the namespace if that name starts with the namespace prefix.
         """
         if key.startswith(RESERVED):
             key = b"".join(key.split(b"\x00", 3)[2:3]).removeprefix(b"{")

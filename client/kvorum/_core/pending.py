@@ -10,8 +10,9 @@ PENDING_CALLS_MAX = 65_536
 class PendingCalls:
     """A client's unfinished requests, in the order in which they were started.
 
-    Calls that are failed or retried together are processed in that order. A completed call is
-    removed immediately. Queues and connections drop it lazily.
+    Requests that fail or are retried together are processed in that order. A completed request is
+    removed from this collection immediately. Send queues and connections may still refer to it, and
+    discard it later.
     """
 
     __slots__ = ("calls",)
@@ -81,11 +82,11 @@ class PendingCalls:
         assert not self.calls, "a closed client has no calls"
 
     def expire(self, session: ClientSession) -> None:
-        """Mark the client session `session` as expired. Its pending writes are resent in a new
-        session if that cannot apply them twice.
+        """Mark the client session `session` as expired.
 
-        This applies only to commands that cannot have been applied. The other calls learn of the
-        expiry from their own responses.
+        Detach its pending writes that cannot have been applied, so that they are resent in a new
+        session. Leave the other writes unchanged; the cluster's response to each will report the
+        expiry.
         """
         session.expired = True
         for call in self.calls:

@@ -140,8 +140,8 @@ class Route:
     def confirm(self, link: Link, now: float) -> None:
         """Record that the node on the connection `link` has served a request for this Raft group.
 
-        Further requests go to that node. This does not apply if they are load balanced, or if
-        another node is already known to serve them.
+        If this queue is load balanced, mark that node as healthy. Otherwise send further requests
+        to that node, unless another node is already known to serve them.
         """
         if self.is_spread:
             link.health.restore(now)
@@ -165,10 +165,11 @@ class Route:
             self.log_time, self.log_time_received_at = log_time, now
 
     def log_time_at(self, now: float) -> int | None:
-        """Estimate the leader's clock at the local time `now`, in milliseconds. Return None if the
-        leader has not reported its clock recently.
+        """Estimate the Raft leader's clock, in milliseconds, at the local time `now`.
 
-        A previous leader's time is unusable, because a new leader continues from the last entry.
+        Return None if the leader has not reported its clock recently. A report from a previous
+        leader cannot be used, because a new leader restarts the clock from the timestamp of the
+        last log entry.
         """
         elapsed = now - self.log_time_received_at
         return self.log_time + int(elapsed * 1000) if elapsed < LOG_TIME_SECONDS else None

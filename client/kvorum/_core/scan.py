@@ -27,8 +27,9 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 class Paged(AsyncIterator[T]):
     """An async iterator over items that are fetched in pages.
 
-    Blocking iterators use `pages` directly, to fetch a whole page at a time. A page is iterated by
-    its consumer, which may run outside the loop's thread.
+    The `pages` attribute yields whole pages; the blocking client uses it to fetch many items at a
+    time. The blocking client iterates over each page in the application's thread, not in the event
+    loop's thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
@@ -114,11 +115,11 @@ async def _pages_of_group(
 async def _merge(
     streams: Sequence[AsyncIterator[list[Item]]], *, reverse: bool
 ) -> AsyncIterator[list[Item]]:
-    """Merge the results of a range scan from several partitions into one stream in key order.
+    """Merge the results of a range scan from several partitions, and yield pages in key order.
 
-    Each of `streams` yields the sorted pages of one partition.
-
-    Each step stops at the earliest last key of the current pages, because later keys are unknown.
+    Each of `streams` yields the sorted pages of one partition. An item is yielded only when every
+    unfinished stream has been read at least up to its key. Until then, an unread page could contain
+    an earlier key.
     """
     unread: dict[AsyncIterator[list[Item]], list[Item]] = {stream: [] for stream in streams}
     while True:

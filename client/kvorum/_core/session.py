@@ -64,9 +64,10 @@ class ClientSession:
 
         A retried write always keeps its original session.
 
-        The group expires a session after its idle timeout in log time. Log time can run ahead of
-        the client's clock by at most an election timeout per turn. The client counts from when it
-        sent the last answered command, and keeps half of the timeout as a safety margin.
+        The Raft group expires an idle session by the leader's clock. That clock can gain on the
+        client's clock, by at most one election timeout per iteration of the leader's main loop. As
+        a safety margin, the client uses only half of the idle timeout. It measures from the time at
+        which it sent the last write that got a response.
         """
         return not self.expired and now - self.used_at < self._idle / 2
 

@@ -60,13 +60,14 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Remove and return the next watch event for the application, or None if none is ready.
+        """Remove and return the next watch event in `self.taken`, or None if there is none.
 
-        An event is ready once `WatchRegistry.take` has moved it to `self.taken`.
+        `WatchRegistry.take` moves events there. Each call also marks the event returned by the
+        previous call as processed.
 
-        This also marks the previously returned event as processed. One thread may call this
-        concurrently with the loop. A signal handler cannot make it lose an event, because Python
-        runs handlers only after calls and this method makes none.
+        One other thread may call this while the event loop runs. An exception from a signal handler
+        cannot lose an event: Python runs handlers only after function calls, and this method makes
+        none.
         """
         self.last_feed = None
         if not self.taken:
@@ -221,13 +222,14 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Apply this node's latest progress notification to the watch subscription `feed`. The
-        notification reports that all events up to some revision were sent, so the subscription can
-        resume after that revision.
+        """Advance the watch subscription `feed` to the latest progress notification.
 
-        A notification covers only the feeds that the node knew when sending it; the request for a
-        newer feed may have been in flight. This runs lazily, so a notification has constant cost
-        however many feeds exist.
+        A progress notification reports that this node has sent all events up to some revision, so
+        the subscription can resume after that revision. The notification is ignored if the node
+        sent it before receiving the request that created `feed`.
+
+        This method is called on demand, not for every subscription when a notification arrives. A
+        notification therefore has constant cost.
         """
         notification = self.progress.get(feed.group)
         if notification is not None and feed.number <= notification.newest_watch:

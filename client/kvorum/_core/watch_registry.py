@@ -128,9 +128,9 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Make up to `count` buffered watch events available to the application, which gets them
-        from `reader.read()`. `reader` is the watch's event buffer. Return False if the buffer was
-        empty.
+        """Move up to `count` events from a watch's buffer to the queue that `reader.read()` uses.
+
+        Return False if the buffer, `reader.events`, was empty.
         """
         if not reader.events:
             return False
@@ -307,10 +307,10 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Do nothing. This hook is called after the event loop was blocked, so that deadlines can
-        be extended, but watches have no deadlines.
+        """Do nothing, because watches have no deadlines to extend after the event loop was blocked.
 
-        A blocked loop cannot cause a disconnect either, because a silent node is probed first.
+        A blocked loop cannot make the client close a healthy connection either. The client always
+        sends a progress request to a silent node before it disconnects.
         """
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:

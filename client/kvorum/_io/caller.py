@@ -107,11 +107,11 @@ class Caller:
     async def revisions(
         self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: Duration | None
     ) -> dict[int, int]:
-        """Return the current revision of each Raft group in `groups`. These revisions include every
-        acknowledged write to the key range from `key` to `range_end`.
+        """Return the current revision of each Raft group in `groups`.
 
-        The query reads the range itself, so it waits for the locks of a committed transaction whose
-        outcome has not reached the group yet.
+        The revisions include every acknowledged write to the range from `key` to `range_end`. That
+        includes a committed transaction that a group has not applied yet: this method reads the
+        range, and the read waits until the transaction releases its locks.
         """
         query = Query()
         query.range.key, query.range.range_end = key, range_end
@@ -209,11 +209,13 @@ class Caller:
     def send_and_forget(
         self, route: Route, command: Submission, decoder: Decoder[T]
     ) -> "asyncio.Future[T] | None":
-        """Send an idempotent command in the background, and return the future of its result. Return
-        None if the client is closed or has too many pending requests.
+        """Send an idempotent command in the background, and return the future of its result.
 
-        The command outlives its caller, and closing the client waits briefly for it. Errors are
-        ignored, because the cluster eventually cleans up on its own.
+        Return None if the client is closed or has too many pending requests.
+
+        The command continues after the calling task has ended. Closing the client waits briefly for
+        the command. Errors are ignored, so use this only for cleanup that the cluster would
+        eventually do itself.
         """
         batch = CommandBatch(submissions=[command])
         try:
@@ -261,12 +263,13 @@ class Caller:
     async def finish_all(
         self, calls: Sequence[Pending[T]], *, has_written: bool = False
     ) -> list[T]:
-        """Wait for all requests in `calls`, and return their results in order. If any request
-        fails, raise an error after all have finished.
+        """Wait for all requests in `calls`, and return their results in order.
 
-        The error is the first `UnknownOutcome`, or else the first error in `calls`. An outage is
-        reported as `UnknownOutcome` if another command succeeded, or if an earlier step of the same
-        method did (`has_written`).
+        If any fail, wait for the others and then raise one error: the first `UnknownOutcome` if
+        there is one, otherwise the first error.
+
+        If only some writes succeeded, raise `UnknownOutcome` instead of `Unavailable` or
+        `DeadlineExceeded`. Set `has_written` if an earlier batch of the same operation succeeded.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -284,11 +287,11 @@ class Caller:
         raise error
 
     async def finish_each(self, start: Callable[[K], Pending[T]], subjects: Sequence[K]) -> list[T]:
-        """Call `start(element)` for each element of the list `subjects`; each call sends one
-        request. Wait for the responses, and return the results in the order of the list.
+        """Send one request per element of `subjects`, and return the results in the same order.
 
-        The requests are sent in steps of at most `STEP_CALLS_MAX`. Errors are raised as in
-        `finish_all`. A failed step ends the method.
+        `start(element)` sends the request. Requests are sent in batches of at most
+        `STEP_CALLS_MAX`. If a batch fails, raise its error as `finish_all` does, and send no
+        further batches.
         """
         results: list[T] = []
         for first in range(0, len(subjects), STEP_CALLS_MAX):

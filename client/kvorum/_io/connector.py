@@ -100,9 +100,10 @@ class Connector:
     async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
         """Resolve `name`, and record the TLS server names to accept for each resulting address.
 
-        Certificates may not list IP addresses. The name that the user configured is always
-        accepted, without its SRV labels. Names from DNS responses are accepted only with a private
-        CA, because a public CA would sign an attacker's name too.
+        The names are needed because a node's certificate might not list its IP address. `name`
+        itself is always accepted, without SRV labels such as ``_tcp``. An SRV target is accepted
+        only if a CA file is configured. With public CAs, an attacker could forge the DNS response
+        and present a valid certificate for the forged target.
         """
         answer = await resolve(name)
         written = ".".join(part for part in name.name.split(".") if part and part[0] != "_")

@@ -68,10 +68,11 @@ class Login:
         """The logins in flight by address. The first one that gets a token cancels the others."""
 
     async def token(self, address: str, dial: DialPlain) -> str:
-        """Return the login token for a connection to `address`, logging in if needed. Raise
-        StreamBroken if the login fails and there is no earlier token that is still valid.
+        """Return the login token for a connection to `address`, and log in first if necessary.
 
-        Without a password, the result only names the user (see `kvorum_proto.user_claim`).
+        If the login fails, return the previous token if it is still valid; otherwise raise
+        StreamBroken. If the client has no password, return the encoded user name instead of a token
+        (see `kvorum_proto.user_claim`).
         """
         wait_until = asyncio.get_running_loop().time() + OTHER_LOGIN_SECONDS_MAX
         while boot_time() >= self._renew_at:
@@ -85,12 +86,11 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait until a login request to any node finishes. Concurrent connections share these
-        requests.
+        """Start a login at `address` if necessary, and wait until a login at any node finishes.
 
-        First send a login request to `address`, unless one is in flight there. Skip that if another
-        node's login is expected to yield a token. Logins at other nodes are awaited only until the
-        event loop time `wait_until`.
+        Concurrent connections share their logins. No login is started if one is already in flight
+        at `address`. None is started either if a login in flight at another node is expected to
+        return a token. In that case, wait only until the event loop time `wait_until`.
 
         Return the result of the login at `address` if it has finished, otherwise None. Raise
         StreamBroken if that login failed, or if any node rejected the password.
@@ -168,11 +168,13 @@ class Login:
                     raise
 
     def discard_token(self, token: str) -> bool:
-        """Discard the cached login `token` after a node has rejected it. Return True if the client
-        has a password with which to log in again.
+        """Discard the cached login `token`, because a node has rejected it.
 
-        The login decides whether the rejection is final: nodes learn of a new password or signing
-        key at different times, so one of them may reject a token that another has just issued.
+        Return True if the client has a password with which to log in again.
+
+        A rejected token does not prove that the password is wrong; only a new login shows that.
+        Nodes learn of a new password or signing key at different times, so one node may reject a
+        token that another has just issued.
         """
         if self.password is None:
             return False

@@ -38,11 +38,13 @@ Work = Callable[[], Coroutine[Any, Any, T]]
 
 
 class LoopCall(Generic[T]):
-    """One call of the blocking client: a coroutine that runs in the event loop's thread while the
-    calling thread waits for its result.
+    """One call of a method of the blocking client.
 
-    If the thread is interrupted before it gets the result, `undo` releases what the coroutine
-    acquired, unless the result is False. Methods that change the state run in the loop.
+    The coroutine function `work` runs in the event loop's thread, while the application's thread
+    waits for the result. If the application's thread is interrupted before it gets the result,
+    `undo` releases whatever `work` acquired. `undo` is skipped if `work` returned False.
+
+    Methods that modify this object run in the event loop's thread.
     """
 
     def __init__(self, loop: "LoopThread", work: Work[T], undo: Work[object] | None = None) -> None:
@@ -112,12 +114,11 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Run one callback that the event loop's thread has queued for the application's thread. If
-        there is none, wait briefly for one.
+        """Wait briefly for a callback that `delegate` has queued, and run it in the current thread.
 
-        `delegate` queues these callbacks. This method is called by the thread that waits for the
-        coroutine. It also returns on a timeout or when the coroutine finishes, so the caller must
-        check the state of the call.
+        The application's thread calls this while it waits for the coroutine. The method returns
+        after one callback, after a timeout, or when the coroutine finishes. The caller must
+        therefore check whether the coroutine has finished.
         """
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
@@ -127,11 +128,10 @@ class LoopCall(Generic[T]):
                 callback()
 
     def wait_to_settle(self) -> None:
-        """Block briefly, so that this call's coroutine can finish in the event loop's thread. The
-        application's thread uses this after its blocking call was interrupted, for example by
-        Ctrl-C.
+        """Block briefly while the event loop cancels or undoes this call.
 
-        Unlike `run_callbacks`, this discards a callback instead of running it.
+        The application's thread calls this after an interrupt such as Ctrl-C. If a callback is
+        queued for that thread, discard the callback without running it.
         """
         with suppress(Empty):
             self._callbacks.get(timeout=WAIT_SECONDS)
@@ -178,10 +178,10 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Wrap an application callback, `function`, in a coroutine function. When the event loop awaits
-    the wrapper, the callback runs in the application thread that called the blocking `Client`.
+    """Return a coroutine function that runs the callback `function` in the application's thread.
 
-    Methods that accept a function must therefore await its result if that is awaitable.
+    That thread is the one that called the blocking `Client`. Because of this wrapper, every SDK
+    method that accepts a callback must await the callback's result if it is awaitable.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -210,9 +210,10 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
 
 
 class LoopThread:
-    """A thread with an event loop that runs the calls of any number of threads.
+    """A background thread with the event loop that runs a blocking client's coroutines.
 
-    The `close` argument closes the async client in that loop.
+    Any number of application threads can submit calls. `close` is a coroutine function that closes
+    the asyncio client; it runs in this event loop at shutdown.
     """
 
     def __init__(self, connections: Connections, close: Callable[[], Awaitable[None]]) -> None:
@@ -279,10 +280,11 @@ class LoopThread:
             self._thread.join()
 
     def run(self, work: Work[T], undo: Work[object] | None = None) -> T:
-        """Run a coroutine in the loop and return its result.
+        """Run the coroutine function `work` in the event loop's thread, and return its result.
 
-        An interrupt cancels the coroutine, or undoes it if it has finished, and waits for that so
-        that nothing continues in the background. A second interrupt does not wait.
+        On an interrupt such as Ctrl-C, cancel `work`, or run `undo` if `work` has already finished.
+        Then wait for the cancellation or `undo` to complete, so that nothing continues in the
+        background. A second interrupt ends that wait.
         """
         self._check()
         call = self.call(work, undo)

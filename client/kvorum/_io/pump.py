@@ -202,21 +202,21 @@ class Pump(Generic[Frame]):
             self.loop.call_soon(self._flush)
 
     def give_head_start(self) -> None:
-        """Send the queued requests now, without waiting for the end of this event loop iteration.
-        The nodes can then start on them while the application creates more requests.
+        """Send the queued requests now, instead of at the end of this event loop iteration.
 
-        This works only once per iteration, so that the remaining calls still share large frames.
+        The nodes can then process them while the application creates more requests. Further calls
+        in the same iteration do nothing, so that later requests are still sent in large batches.
         """
         if not (self._has_head_start or self._is_stopped):
             self._has_head_start = True
             self._send()
 
     def check_loop(self) -> None:
-        """Raise `WrongLoop` if the running event loop is not the one in which this object was
-        created.
+        """Raise `WrongLoop` if the running event loop is not `self.loop`.
 
-        `get_running_loop` costs a system call. A thread runs one loop at a time, so it is usually
-        enough to check that the pump's loop is running in this thread.
+        `get_running_loop` costs a system call, so it is skipped if `self.loop` is known to be
+        running in the current thread. That is sufficient, because a thread runs only one loop at a
+        time.
         """
         if get_ident() != self._thread or not self.loop.is_running():
             if asyncio.get_running_loop() is not self.loop:

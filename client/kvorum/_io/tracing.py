@@ -62,12 +62,14 @@ class SpanTarget:
 
 
 def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
-    """Return a class decorator that records an OpenTelemetry span for each call of a public
-    coroutine method.
+    """Return a class decorator that adds an OpenTelemetry span to each public coroutine method.
 
-    The operation name is `prefix` followed by the method name. `caller` is the attribute path from
-    an instance to its `Caller`. `names` maps further methods to operation names, or to None to
-    exclude them. Such a method must be a coroutine method or return a `Paged` iterator.
+    A span's operation name is `prefix` followed by the method name. `caller` is the dotted name of
+    the attribute that holds an instance's `Caller`, the object that sends its requests.
+
+    Each keyword in `names` is a method name. Its value is the operation name to use, or None to
+    disable tracing for that method. A method that is traced this way must be a coroutine method or
+    return a `Paged` iterator.
     """
 
     def decorate(cls: C) -> C:

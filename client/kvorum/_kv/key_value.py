@@ -825,10 +825,11 @@ async def exchange(
     *,
     reports_lease: bool = False,
 ) -> tuple[int, bool]:
-    """Write a key only if `condition` is true (compare-and-set); `put` is the write request. If the
-    condition is false, raise `Conflict` with the key's current item.
+    """Apply the write request `put` only if `condition` is true (compare-and-set).
 
-    Return the revision of the write and, with `reports_lease`, whether the key had a lease.
+    Return `(revision, had_lease)`, where `revision` is the revision of the write. `had_lease` is
+    True if `reports_lease` is set and the key had a lease before the write. If the condition is
+    false, raise `Conflict` with the key's current item.
     """
     batch, key = CommandBatch(), put.key
     message = batch.submissions.add().txn

@@ -115,8 +115,10 @@ class Renewals:
     def take_due(self, now: float) -> list[KeptAliveLease]:
         """Return the leases to renew now, and mark their renewals as in flight.
 
-        They are not returned again until `answered` or `failed` is called. This scans all leases, a
-        few times per shortest TTL. `keep` and `drop`, which every lock calls, take constant time.
+        These leases are not returned again until `answered` or `failed` is called for them.
+
+        This method scans all leases, but it runs only a few times within the shortest TTL. In
+        exchange, `keep` and `drop` take constant time, which matters because every lock calls them.
         """
         due = [kept_lease for kept_lease in self._kept if kept_lease.is_due(now)]
         for kept_lease in due:

@@ -163,13 +163,13 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return the revision at which to repeat a read from a txn, so that the repeated read sees the
-    same data. Return 0 if there is no such revision.
+    """Return the revision at which a repeat of the txn operation `read` sees the same data.
 
-    `read` is the range request, and `position` is its index in the txn. `writes` are the changes
-    that the txn made. All writes of a txn share the revision `last`, so no revision shows a range
-    that was changed both before and after the read. Two nested txns can do that even to a single
-    key.
+    `position` is the index of `read` in the txn. `writes` are the changes that the txn made, and
+    `last` is the revision that all of them share.
+
+    Return 0 if the txn changed the range both before and after the read, because no revision shows
+    that intermediate state. With two nested txns, this can happen even to a single key.
     """
     if not writes:
         return last

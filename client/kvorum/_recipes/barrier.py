@@ -208,14 +208,11 @@ class DoubleBarrier:
         contender.ended.add_done_callback(lambda ended: self._guard.lose(ended.result()))
 
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
-        """Release the clients that wait at this barrier, by writing a non-empty value to each of
-        their keys in one txn.
+        """Let the clients whose keys are listed in `parties` pass this barrier.
 
-        `parties` lists those keys. The value is the fencing token of `contender`, this client's own
-        entry.
-
-        No other party does this, so the write is retried until it gets a response. It is
-        idempotent.
+        One txn sets each key to a non-empty value: the fencing token of `contender`, which is this
+        client's entry at the barrier. No other client makes this write, so it is retried until it
+        gets a response. The write is idempotent.
         """
         batch = CommandBatch()
         txn = batch.submissions.add().txn
@@ -263,12 +260,11 @@ class DoubleBarrier:
 
 
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
-    """Return the keys of the clients that may now pass a barrier. The list is empty unless this
-    client's arrival brings the number of waiting clients to the required count, `parties`.
+    """Return the keys of the clients that this client must now release from a barrier.
 
-    `state` has the barrier's keys, and `own` is this client's key. The clients to release are those
-    with the oldest keys that have an empty value. The newest of these keys counts as the last to
-    arrive.
+    `state` has the barrier's keys, which sort in order of arrival. A key with an empty value
+    belongs to a waiting client. If this client's key, `own`, is the last of the first `parties`
+    waiting keys, return those keys. Otherwise return an empty list.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

@@ -28,11 +28,11 @@ class Hold:
 
 
 class Turn:
-    """The state that one client's concurrent updates of a key share: a local lock that lets them
-    run one at a time, and the key's last known `Item`.
+    """The state that is shared by one client's concurrent updates of the same key.
 
-    `item` was current at some moment after `since`, so an update that started before `since` can
-    use it instead of reading again.
+    `lock` makes the updates run one at a time. `item` is the key's last known state. It was current
+    at some moment after the event loop time `since`. An update that started before `since` can
+    therefore use `item` instead of reading the key again.
     """
 
     def __init__(self) -> None:

@@ -92,10 +92,11 @@ async def contend(
     value: bytes = b"",
     reads: Sequence[Range] = (),
 ) -> Contender:
-    """Join a wait queue by creating a key with a new lease under `prefix`; return the entry.
+    """Join the wait queue of a lock or similar object, and return this client's queue entry.
 
-    The ranges in `reads` are read in the same txn. Raises `Unavailable` if the cluster is
-    unreachable; no key is left behind.
+    One txn reads the key ranges in `reads`, grants a lease, and creates a key with that lease under
+    `prefix`. Raise `Unavailable` if the cluster is unreachable. After a failure, the lease is
+    revoked or expires, so the key does not remain.
     """
     caller = leases.caller
     table = await caller.table("txn", None)

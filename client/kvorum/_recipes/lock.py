@@ -180,11 +180,10 @@ class Lock:
         return self._try_reenter() or await self._take(None)
 
     def _try_reenter(self) -> bool:
-        """Acquire this lock again if it is reentrant and the current task or thread already holds
-        it. Return whether the lock was acquired again.
+        """Re-enter this lock if it is reentrant and the current task or thread already holds it.
 
-        Raises `LockLost` if the lock was lost meanwhile, because the task or thread would otherwise
-        wait for itself.
+        Return whether the lock was re-entered. Raise `LockLost` if the task or thread has lost the
+        lock but not released it yet. A new acquisition would then wait forever for that release.
         """
         hold = self._client.holds.get((self._queue.prefix, current_owner()))
         if hold is None or not (self._reentrant or hold in self._entered):
@@ -287,8 +286,10 @@ class Lock:
         return self._entered[-1].contender
 
     def _own(self) -> Hold:
-        """Return the `Hold` (owner, lease and nesting count) through which the current task or
-        thread holds this lock. If only others hold it, return the most recent `Hold`.
+        """Return the record of the current task's or thread's acquisition of this lock.
+
+        If only other tasks or threads hold the lock, return the record of the most recent
+        acquisition.
         """
         self._taken()
         owner = current_owner()

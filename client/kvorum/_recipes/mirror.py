@@ -64,11 +64,11 @@ async def _read(
 async def mirrored(
     client: RecipeClient, prefix: RecipeKey, *, limit: int = 0
 ) -> AsyncGenerator[Mirror, None]:
-    """Yield a dict of the keys and values under `prefix`: first the current contents, then again
-    after each change.
+    """Yield a dict of the keys and values under `prefix`, initially and after each change.
 
-    The same object is updated in place. Close the iterator when leaving it early. With `limit`,
-    only that many keys are read, so a mirror of that size may be incomplete.
+    The same dict is updated in place and yielded each time. Close the iterator if you stop
+    iterating early. If `limit` is not 0, at most `limit` keys are read, so a dict of that size may
+    be incomplete.
     """
     mirror = await read_state(client, prefix, limit=limit)
     while True:

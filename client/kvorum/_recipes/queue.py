@@ -403,15 +403,14 @@ class Queue:
                 )
 
     async def _claim(self, contender: Contender, job: bytes) -> Taken | None:
-        """Atomically assign a job to this client, so that no other consumer receives it. Return the
-        job.
+        """Atomically claim the job with the id `job` for this client, and return the job.
 
-        `job` is the job's id. `contender` is this client's entry in the list of waiting consumers.
+        No other consumer then receives the job. `contender` is this client's entry in the list of
+        waiting consumers. Return None if the job is finished or already claimed, or if that entry
+        was deleted.
 
-        Return None if the job is finished or already claimed, or if the consumer's key was deleted.
-
-        The order of the operations matters: watchers must never see the job free and its consumer
-        gone.
+        The txn marks the job as claimed before it deletes the entry. Otherwise another consumer's
+        watch would briefly show an unclaimed job without this consumer waiting for it.
         """
         keys, lease = self._keys, contender.kept_lease.lease
         answer = await self._client.txn(

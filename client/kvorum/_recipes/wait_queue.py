@@ -24,9 +24,12 @@ from kvorum_proto.command_pb2 import Query, Range, RangeResult
 class WaitQueue:
     """The queue of the clients that hold or wait for one lock, semaphore or election.
 
-    An entry waits for the earlier entries under any prefix in `behind`.
+    Each client joins by creating a key under `prefix`. It then waits for the older keys under the
+    prefixes listed in `behind`. For example, a reader of a read-write lock waits only for the keys
+    of writers.
 
-    `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must have one prefix.
+    `capacity` is the number of concurrent holders. If it exceeds 1, `behind` must list exactly one
+    prefix.
     """
 
     def __init__(
@@ -42,12 +45,14 @@ class WaitQueue:
     async def first(
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
-        """Join the wait queue of a lock or semaphore, and wait until this client holds the lock or
-        a permit. Return this client's entry in the queue.
+        """Join this wait queue, and wait until this client holds the lock or a semaphore permit.
 
-        If others are ahead, call `begin` and wait, or return None if `begin` is None. A contender
-        that loses its lease while waiting rejoins at the end. Raises `Unavailable` if the cluster
-        is unreachable. A failure leaves no key behind.
+        Return this client's entry in the queue. If the client has to wait, call the callback
+        `begin` first. If `begin` is None, leave the queue and return None instead of waiting.
+
+        If the client loses its lease while waiting, it rejoins at the end of the queue. Raise
+        `Unavailable` if the cluster is unreachable. After a failure, the client's key does not
+        remain in the queue.
         """
         reads = [_nearest(prefix, prefix_end(prefix), self._known) for prefix in self._behind]
         while True:
@@ -130,10 +135,10 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Read the keys of the clients directly ahead of this client in the wait queue. Return
-        those keys and the revision of the read. `contender` is this client's entry in the queue.
+        """Return the keys directly ahead of `contender` in the wait queue, and the read's revision.
 
-        This also reads the contender's own key, because a paused client may have lost its lease.
+        `contender` is this client's entry in the queue. If its own key no longer exists, mark the
+        entry as lost. This can happen if the client was paused until its lease expired.
         """
         caller = self._client.caller
         route = caller.dispatcher.route(contender.kept_lease.group)

@@ -43,10 +43,11 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 
 
 class MaybePrepared(Locked):
-    """A `Locked` error for a resent prepare request of a two-phase commit. The first copy of the
-    request may have succeeded, so the transaction may hold locks despite this error.
+    """A `Locked` error for a prepare request of a two-phase commit that was sent more than once.
 
-    Below feature level 5 a leader rejects a prepare at admission, without consulting the session.
+    An earlier attempt may have succeeded, so the transaction may hold locks despite this error. In
+    a cluster below feature level 5, the leader can reject a prepare request without checking
+    whether it is a retry of one that succeeded.
     """
 
 
@@ -70,11 +71,11 @@ def identity_of(text: str) -> TransactionId:
 
 
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
-    """Return the primary group of a transaction: the Raft group that records whether the
-    transaction commits or aborts.
+    """Choose a transaction's primary group: the Raft group that records its commit or abort.
 
-    It is a written group, which then does not have to lock its writes. Its reads are validated
-    last, so the group with the most reads is chosen.
+    `parts` has the transaction's reads and writes by group. The primary is one of the groups with
+    writes, because the primary can apply its writes without locking them first. Among those, the
+    group with the most reads is chosen, because the primary validates its reads last.
     """
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
@@ -151,13 +152,14 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the command that aborts this transaction. The client sends this command if it
-        gives up during the commit.
+        """Return the abort command to send if the client gives up during the commit.
 
-        The command goes to the primary group, which records whether the transaction committed.
+        Return None if the commit has finished, or if no Raft group can hold locks for this
+        transaction.
 
-        Return None if no group may hold locks or the commit has finished. The primary forwards it
-        to the groups that may hold locks. If it is lost, they query the primary after `not_after`.
+        The command is for the primary group, which records the transaction's outcome. The primary
+        forwards the abort to the groups that may hold locks. If the abort is lost, those groups
+        query the primary after the transaction's expiry time, `not_after`.
         """
         return self._abort() if self._locked and self.phase is not Phase.OVER else None
 
@@ -196,11 +198,11 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Finish the commit if `response` reports that this transaction committed. Otherwise
-        schedule one more query for the outcome, or raise an error if this was the last query.
+        """Handle the primary group's report of this transaction's outcome.
 
-        The client requests this report from the primary group if its commit request got no
-        response.
+        The client requests this report if its commit request got no response. If `response` is
+        COMMITTED, finish the commit. After any other outcome, query once more. Raise an error if
+        the second report is not COMMITTED either, or if `response` is an error.
         """
         if isinstance(response, KvorumError):
             raise self.late() from response

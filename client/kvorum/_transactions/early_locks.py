@@ -50,13 +50,11 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request that locks a transaction's read keys in one Raft group, without checking
-    whether their values have changed.
+    """Return a request that locks the keys that a transaction has read in one Raft group.
 
-    `part` has the transaction's reads and writes in that group.
-
-    The request does not check the keys' revisions. The key counts of its ranges are still
-    validated.
+    `part` has the transaction's reads and writes in that group. The request succeeds even if the
+    values have changed since they were read. It still checks that each key or range that was read
+    has the same number of existing keys.
     """
     unvalidated = TransactionPart()
     for read in part.reads:

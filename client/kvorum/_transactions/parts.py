@@ -264,13 +264,11 @@ class Parts:
 def _merged(
     page: Iterable[Item], own: list[bytes], scanned: Scanned
 ) -> Iterator[tuple[bytes, Item | None]]:
-    """Yield the `(key, item)` pairs of one page of a range scan, in scan order. Also include the
-    keys that this transaction has written but not yet committed.
+    """Merge one page of a range scan with the keys that this transaction has written.
 
-    `page` has the items read from the cluster. `own` has the keys that the transaction has written.
-    `item` is None for a key that is only in `own`.
-
-    Merged keys are popped from the end of `own`.
+    Yield `(key, item)` pairs in scan order. `page` has the items read from the cluster. `own` has
+    the keys of the uncommitted writes, in reverse scan order; each is removed from `own` when it is
+    yielded. `item` is None for a key that is only in `own`.
     """
     for item in page:
         while own and own[-1] != item.key and (own[-1] > item.key) == scanned.reverse:

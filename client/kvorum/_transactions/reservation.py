@@ -44,12 +44,10 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction's latest attempt has read the same keys as the earlier
-        attempt for which keys were reserved. Return False if the latest attempt has read no keys.
+        """Return whether `parts` reads the same keys as the attempt that made this reservation.
 
-        A reservation makes competing transactions wait, so that a retry can commit.
-
-        `parts` has the transaction's reads and writes for each group. The writes are ignored.
+        `parts` has the reads and writes of the transaction's latest attempt, by Raft group. Its
+        writes are ignored. Return False if it has no reads.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)

@@ -89,10 +89,11 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction should keep its key reservation for its next retry. The
-        reservation makes competing transactions wait.
+        """Return whether the next retry should keep this transaction's reservation of its keys.
 
-        `parts` has the reads and writes of the attempt that just failed.
+        A reservation makes competing transactions wait. `parts` has the reads and writes of the
+        attempt that just failed. Keep the reservation if that attempt used exactly the reserved
+        keys. If only the written keys differ, keep it up to `MISMATCHES_MAX` times.
         """
         if self._reservation is None:
             return False

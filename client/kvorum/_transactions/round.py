@@ -28,11 +28,14 @@ cluster also enforces `transaction_ms_max`.
 async def new_identity(
     caller: Caller, primary: int, deadline: float, ticket: bytes = b""
 ) -> TransactionId:
-    """Create the id for one commit attempt of a transaction. The id contains the latest time at
-    which the attempt may commit, which is derived from the event loop time `deadline`.
+    """Create the transaction id for one commit attempt.
 
-    The lifetime is at most `LIFETIME_SECONDS_MAX`, and zero if the deadline has passed. The number
-    starts with `ticket`, which links it to a reservation.
+    The id contains an expiry time, after which the attempt cannot commit. That time corresponds to
+    the event loop time `deadline`, but is never in the past and at most `LIFETIME_SECONDS_MAX` from
+    now.
+
+    The id also contains a random number that starts with `ticket`. If the transaction has reserved
+    its keys, `ticket` identifies that reservation.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
@@ -86,11 +89,11 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 
 
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
-    """Return the error to report for a transaction's failed prepare or commit request. The result
-    is `failure`, the original error, unless the request was sent more than once.
+    """Return the error to report for a transaction's request `call`, which failed with `failure`.
 
-    If the request was resent, an earlier copy may have been applied. An abort then becomes an
-    unknown outcome, and `Locked` becomes `MaybePrepared`.
+    Return `failure` itself, unless an earlier attempt to send the request may have been applied. In
+    that case, `TransactionAborted` for a commit request becomes `UnknownOutcome`, and `Locked` for
+    a prepare request becomes `MaybePrepared`.
     """
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure

@@ -66,7 +66,8 @@ class Record:
 class Answer:
     """The result of a DNS lookup: records that are valid for `ttl` seconds, or an error.
 
-    `error_text` follows the name in error messages. It is stable while the cause persists.
+    `error_text` is a phrase such as "does not exist", which error messages print after the DNS
+    name. Lookups that fail for the same reason have the same text.
     """
 
     records: tuple[Record, ...] = ()

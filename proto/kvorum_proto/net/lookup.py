@@ -84,11 +84,14 @@ async def _services(resolver: Resolver, name: DnsName) -> Answer:
 
 
 async def _host(resolver: Resolver, target: Name, service: Found) -> Hosts:
-    """Resolve an SRV target, preferring the additional records in the SRV response.
+    """Return the addresses of the host `target` of an SRV record, and their TTL.
 
-    The target is looked up on the same server, which may be the only one that knows it. If that
-    server does not know it (nodes serve only their own zone), return the name for the system to
-    resolve on connect. If the lookup times out, return no addresses.
+    Use the additional records of the SRV response `service` if they have the addresses. Otherwise
+    query the same DNS server, because it may be the only one that knows the host.
+
+    That server might not know the host either; for example, a kvorum node serves only its own zone.
+    In that case, return the host name, which the system resolves when connecting. If the query
+    times out, return no addresses.
     """
     additional_rows = [
         rows

@@ -132,10 +132,10 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Open a gRPC channel to `address`. Return the channel and a `Names` object, which may hold the
-    node name from the server's TLS certificate.
+    """Open a gRPC channel to `address`, and return it together with a `Names` object.
 
-    The node name is set only if `server_name` is ANY_NODE, which accepts any node of the cluster.
+    If `server_name` is ANY_NODE, TLS accepts the certificate of any node of the cluster, and the
+    `Names` object has the node name from that certificate. Otherwise the object is empty.
     """
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name
