@@ -39,7 +39,9 @@ class Busy(Unavailable):
 
 
 class DiskFull(Unavailable):
-    """The cluster's disks are full. Reads and deletes work; writes resume when space is freed."""
+    """The cluster's disks are full, or its storage quota is exceeded. Reads and deletes work;
+    writes resume when space is freed.
+    """
 
 
 class TooStale(Unavailable):

@@ -787,6 +787,12 @@ class NodeStatus:
     """The number of users with the capability `users`."""
     etcd_tag: str | None = None
     """The node's option `etcd_tag`, or None if its release does not serve etcd's API."""
+    storage_quota_bytes: int = 0
+    """The node's option `storage_quota_bytes`; 0 if it has no storage quota."""
+    storage_used_bytes: int = 0
+    """The size of the database files that count against the quota; 0 before release 0.3.0."""
+    storage_quota_exceeded: bool = False
+    """Whether the partitions that the node leads reject writes that add data."""
 
     def lags(self, nodes: Iterable["NodeStatus"]) -> dict[int, int]:
         """Return the number of committed log entries that this node has not applied, by group.

@@ -30,6 +30,12 @@ tests:
       - {series: 'kvorum_replication_lag_entries{job="kvorum", instance="n1", group="1", peer="n2"}', values: "20 5000 30 9000 4000 10 3000x7 40x110"}
       - {series: 'kvorum_group_states_differ{job="kvorum", instance="n1", group="1"}', values: "0x120"}
       - {series: 'kvorum_snapshots_installed_total{job="kvorum", instance="n1"}', values: "0x60 1x60"}
+      # n1 briefly uses 90% of its storage quota during a compaction. n2 has no quota.
+      - {series: 'kvorum_storage_quota_bytes{job="kvorum", instance="n1"}', values: "10e9x120"}
+      - {series: 'kvorum_storage_used_bytes{job="kvorum", instance="n1"}', values: "7.9e9x60 9e9x4 6e9x55"}
+      - {series: 'kvorum_storage_quota_exceeded{job="kvorum", instance="n1"}', values: "0x120"}
+      - {series: 'kvorum_storage_quota_bytes{job="kvorum", instance="n2"}', values: "0x120"}
+      - {series: 'kvorum_storage_used_bytes{job="kvorum", instance="n2"}', values: "50e9x120"}
       # Every scrape sees transactions in flight. One client crashes, and its transaction times out.
       - {series: 'kvorum_group_transactions{job="kvorum", instance="n1", group="1"}', values: "40x120"}
       - {series: 'kvorum_group_oldest_transaction_age_seconds{job="kvorum", instance="n1", group="1"}', values: "0.02x60 15 61 0.02x60"}

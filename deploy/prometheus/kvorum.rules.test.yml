@@ -180,6 +180,21 @@ tests:
           - {labels: '{alertname="KvorumDiskFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
       - {expr: *now, eval_time: 30m, exp_samples: []}
 
+  - name: one node approaches its storage quota, and another exceeds it
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_storage_quota_bytes{job="kvorum", instance="n1"}', values: "10e9x240"}
+      - {series: 'kvorum_storage_used_bytes{job="kvorum", instance="n1"}', values: "7e9x4 8.1e9x209 4e9x20"}
+      - {series: 'kvorum_storage_quota_exceeded{job="kvorum", instance="n1"}', values: "0x240"}
+      - {series: 'kvorum_storage_quota_exceeded{job="kvorum", instance="n2"}', values: "0x4 1x209 0x20"}
+    promql_expr_test:
+      - expr: *for_three_hours
+        eval_time: 3h30m
+        exp_samples:
+          - {labels: '{alertname="KvorumQuotaFilling", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumQuotaExceeded", severity="critical", job="kvorum", instance="n2"}', value: 1}
+      - {expr: *now, eval_time: 3h45m, exp_samples: []}
+
   - name: full and slow disks
     interval: 1m
     input_series:

@@ -217,6 +217,26 @@ groups:
             Writes are rejected once the disk is full. Check the sizes of the log and the state.
             Compact a long history, or enlarge the disk.
           manual: docs/operate/sizing.md#disk
+      - alert: KvorumQuotaExceeded
+        expr: kvorum_storage_quota_exceeded == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has exceeded its storage quota"
+          description: >-
+            The partitions that this node leads reject writes that add data. Delete keys and run
+            'kvorum compact --keep 1 --reclaim', or raise storage_quota_bytes.
+          manual: docs/operate/disk-space.md#storage-quota
+      - alert: KvorumQuotaFilling
+        expr: kvorum_storage_used_bytes / (kvorum_storage_quota_bytes > 0) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota"
+          description: >-
+            Writes that add data are rejected at 100%. Delete keys, shorten the history, or raise
+            storage_quota_bytes.
+          manual: docs/operate/disk-space.md#storage-quota
       - alert: KvorumSlowSyncs
         expr: job_instance:kvorum_log_sync_duration_seconds:p99_5m > 0.1
         for: 10m

@@ -440,6 +440,12 @@ class Config:
     disk_reserve_bytes: int = _option(
         256 * MIB, "Free disk space below which writes are rejected.", 0
     )
+    storage_quota_bytes: int = _option(
+        0,
+        "Size of a node's database files at which the partitions that it leads reject writes that "
+        "add data; 0 = no quota.",
+        0,
+    )
     state_hash_interval_ms: int = _option(
         600_000, "Log time between consistency checks of the replicas' states; 0 = never.", 0
     )

@@ -8,6 +8,7 @@ from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_d
 CATALOG_GROUP = 0
 FILES_MIN = 4096
 """A node needs a file descriptor for each client, peer, log segment and table file."""
+QUOTA_PART_MAX = 0.8
 FILES_PART_MAX = 0.8
 SYNC_PART_MAX = 0.1
 """A fraction of the election timeout. Slower log syncs risk leader changes."""
@@ -43,6 +44,7 @@ def risks_of(cluster: ClusterStatus, now: float) -> tuple[Problem, ...]:
         *(problem for node in nodes for problem in _of_certificates(node, now)),
         *_of_security(nodes),
         *_of_etcd_tags(nodes),
+        *_of_storage_quotas(nodes),
         *_of_clocks(nodes),
         *_of_backups(cluster, now),
     )
@@ -144,6 +146,28 @@ def _of_etcd_tags(nodes: list[NodeStatus]) -> Iterator[Problem]:
             "critical",
             f"etcd's clients see different keys on each node, because etcd_tag differs: {listed}",
             "restart the nodes with the same etcd_tag",
+        )
+
+
+def _of_storage_quotas(nodes: list[NodeStatus]) -> Iterator[Problem]:
+    for node in nodes:
+        used, quota = node.storage_used_bytes, node.storage_quota_bytes
+        # A node that exceeds its quota reports that as an alarm.
+        if quota and used > QUOTA_PART_MAX * quota and not node.storage_quota_exceeded:
+            yield Problem(
+                "warning",
+                f"{node.name} uses {used / quota:.0%} of its storage quota of {quota:,} bytes; "
+                "at 100% it rejects writes",
+                "delete keys and run 'kvorum compact --keep N --reclaim', or raise "
+                "storage_quota_bytes",
+            )
+    if len({node.storage_quota_bytes for node in nodes}) > 1:
+        listed = ", ".join(f"{node.name} has {node.storage_quota_bytes:,}" for node in nodes)
+        yield Problem(
+            "warning",
+            "a leader change can change whether writes are accepted, because storage_quota_bytes "
+            f"differs: {listed}",
+            "restart the nodes with the same storage_quota_bytes",
         )
 
 

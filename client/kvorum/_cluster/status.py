@@ -141,6 +141,9 @@ def _node(endpoint: str, message: wire.StatusResponse) -> NodeStatus:
         certificate_serial=message.certificate_serial,
         accepts_plaintext=message.accepts_plaintext,
         etcd_tag=message.etcd_tag if message.HasField("etcd_tag") else None,
+        storage_quota_bytes=message.storage_quota_bytes,
+        storage_used_bytes=message.storage_used_bytes,
+        storage_quota_exceeded=message.storage_quota_exceeded,
         auth_enabled=message.auth_enabled,
         administrators=message.administrators,
     )

@@ -2,7 +2,8 @@
 
 A node normally frees this space gradually. On request, it finishes deleting the compacted history,
 takes a checkpoint, and rewrites the storage engine's files in a thread. It keeps serving meanwhile.
-The work belongs to the node, so it continues if the client disconnects.
+The work belongs to the node, so it continues if the client disconnects. A node that exceeds its
+storage quota starts it without a request.
 """
 
 import asyncio
@@ -56,6 +57,9 @@ class ReclaimService:
         self._running = asyncio.Lock()
         self._runs: set[asyncio.Task[str]] = set()
         self._next_run: asyncio.Task[str] | None = None
+        self._reclaimed: dict[int, int] | None = None
+        """The compacted revisions at the start of the last run, by the replicas' key prefixes."""
+        self._pause_until = 0.0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
         """Serve ``Cluster.Reclaim``: free the space, and send progress messages until then."""
@@ -85,13 +89,20 @@ class ReclaimService:
         """
         if error := await self._catch_up(revisions):
             return error
-        # A run that has already started may have missed the caller's compaction. All callers that
-        # arrive during a run therefore share the next one.
-        if self._next_run is None:
-            self._next_run = asyncio.create_task(self._run())
-            self._runs.add(self._next_run)
-            self._next_run.add_done_callback(self._run_ended)
-        return await asyncio.shield(self._next_run)
+        return await asyncio.shield(self._schedule_run())
+
+    def check_quota(self) -> None:
+        """Start freeing space if the storage quota is exceeded and, since the last run, history
+        was compacted or a replica was removed. RocksDB alone frees little while writes are
+        rejected, because only new files trigger its compactions.
+        """
+        if (
+            self._manager.quota.is_exceeded
+            and not self._runs
+            and asyncio.get_running_loop().time() >= self._pause_until
+            and self._compacted_revisions() != self._reclaimed
+        ):
+            self._schedule_run()
 
     async def delete_history(self, revisions: Mapping[int, int]) -> str:
         """Wait until the rows of all compacted history are deleted, without rewriting any files.
@@ -128,19 +139,42 @@ class ReclaimService:
             await asyncio.sleep(POLL_SECONDS)
         return ""
 
+    def _compacted_revisions(self) -> dict[int, int]:
+        replicas = self._manager.replicas.values()
+        return {one.space: one.machine.status().compacted_revision for one in replicas}
+
+    def _schedule_run(self) -> "asyncio.Task[str]":
+        # A run that has already started may have missed the caller's compaction. All callers that
+        # arrive during a run therefore share the next one.
+        if self._next_run is None:
+            self._next_run = asyncio.create_task(self._run())
+            self._runs.add(self._next_run)
+            self._next_run.add_done_callback(self._run_ended)
+        return self._next_run
+
     async def _run(self) -> str:
         async with self._running:
-            self._next_run = None
-            await self.delete_history({})
-            checkpoints = self._manager.checkpoints
-            started = checkpoints.started
-            self._post(CheckpointRequested())
-            while checkpoints.finished <= started:
-                if not self._engine.can_flush(self._free_bytes()):
-                    return NO_SPACE
-                await asyncio.sleep(POLL_SECONDS)
-            is_complete = await asyncio.to_thread(self._engine.compact, self._free_bytes)
+            loop = asyncio.get_running_loop()
+            started_at = loop.time()
+            self._next_run, self._reclaimed = None, self._compacted_revisions()
+            is_complete = await self._free_space()
+            # Automatic runs take at most half of the time.
+            self._pause_until = loop.time() + (loop.time() - started_at)
             return "" if is_complete else NO_SPACE
+
+    async def _free_space(self) -> bool:
+        """Delete the compacted history, take a checkpoint and rewrite the database files. Return
+        False if the disk has too little free space for that.
+        """
+        await self.delete_history({})
+        checkpoints = self._manager.checkpoints
+        started = checkpoints.started
+        self._post(CheckpointRequested())
+        while checkpoints.finished <= started:
+            if not self._engine.can_flush(self._free_bytes()):
+                return False
+            await asyncio.sleep(POLL_SECONDS)
+        return await asyncio.to_thread(self._engine.compact, self._free_bytes)
 
     def _run_ended(self, run: "asyncio.Task[str]") -> None:
         self._runs.discard(run)

@@ -66,7 +66,8 @@ class MaintenanceService:
             header=header,
             version=ETCD_VERSION,
             dbSize=status.state_bytes,
-            dbSizeInUse=status.state_bytes,
+            dbSizeInUse=status.storage_used_bytes,
+            dbSizeQuota=status.storage_quota_bytes,
             raftTerm=header.raft_term,
             errors=status.alarms,
             isLearner=any(one.learner for one in status.members if one.identity == status.identity),
@@ -96,7 +97,8 @@ class MaintenanceService:
     def _active_alarms(self, group: GroupId) -> list[etcd.AlarmType]:
         manager, alarms = self._node.manager, []
         replica = manager.replicas.get(group)
-        if manager.disk_full or (replica is not None and replica.quorum_is_full()):
+        is_full = manager.disk_full or manager.quota.is_exceeded
+        if is_full or (replica is not None and replica.quorum_is_full()):
             alarms.append(etcd.NOSPACE)
         if replica is not None and replica.is_leader:
             comparison = replica.state_check.last_result

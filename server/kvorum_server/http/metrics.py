@@ -121,6 +121,22 @@ def _timing_metrics(instruments: Instruments, status: StatusResponse) -> Iterato
     )
 
 
+def _storage_quota(status: StatusResponse) -> Iterator[Metric]:
+    yield _gauge(
+        "kvorum_storage_quota_bytes", "The storage quota; 0 = no quota.", status.storage_quota_bytes
+    )
+    yield _gauge(
+        "kvorum_storage_used_bytes",
+        "Size of the database files that count against the storage quota.",
+        status.storage_used_bytes,
+    )
+    yield _gauge(
+        "kvorum_storage_quota_exceeded",
+        "Whether the storage quota rejects writes (1) or not (0).",
+        status.storage_quota_exceeded,
+    )
+
+
 def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[Metric]:
     about = {
         "name": status.name,
@@ -143,6 +159,7 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
     yield _gauge(
         "kvorum_state_bytes", "Size of the state on disk, including history.", status.state_bytes
     )
+    yield from _storage_quota(status)
     yield _gauge("kvorum_disk_free_bytes", "Free space on the data volume.", status.disk_free_bytes)
     yield _gauge(
         "kvorum_write_pressure",

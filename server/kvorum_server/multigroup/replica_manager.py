@@ -45,6 +45,7 @@ from kvorum_server.multigroup.leadership import hand_over, leave_full_disk
 from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
+from kvorum_server.multigroup.storage_quota import StorageQuota
 from kvorum_server.multigroup.tick_skipper import TickSkipper
 from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.multigroup.writes import Writes
@@ -95,13 +96,12 @@ class ReplicaManager:
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the bootstrap record is durable here. It is sent to other nodes only then."""
-        self.disk_full = self.stopping = False
+        self.disk_full = self.stopping = self._engine_is_behind = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
         self.node_using: Callable[[str], str] = lambda _: ""  # certificate serial to node name
         self._now = 0
         self._log_time_at_stop: dict[GroupId, int] = {}
-        self._engine_is_behind = False
         self._active: dict[GroupId, Replica] = {}
         self._overlay = Overlay(engine)
         self._replicas = ReplicaRegistry(
@@ -139,6 +139,7 @@ class ReplicaManager:
         )
         self._watches = WatchManager(config, self.replicas, self.access)
         self._writes = Writes()
+        self.quota = StorageQuota(config, engine)
         self.cleanup = HistoryCleanup(self.replicas)
         self.checkpoints = Checkpoints(config, self.replicas)
         self._skipper = TickSkipper(
@@ -517,6 +518,8 @@ class ReplicaManager:
             self.disk_full = True
         elif free_bytes >= resume:
             self.disk_full = False
+        if self.quota.check(self._now):
+            self.checkpoints.after_flush(lambda _: None)
         self._replicas.ticks += 1
         self.access.tick(self._now)
         self._watches.reauthorize(outbox)
@@ -530,6 +533,7 @@ class ReplicaManager:
             replica.requests.stopping = self.stopping
             replica.consensus.watched = self._watches.is_watched(replica.group)
             replica.free_bytes, replica.resume_bytes = free_bytes, resume
+            replica.quota_rejection = self.quota.rejection
             replica.consensus.advance_to(ticks - 1)
             if replica.tick(self._now, self.disk_full, self.peers, outbox):
                 self._activate(replica)

@@ -103,6 +103,7 @@ class Node:
         self._health_at = self._directory_at = 0.0
         self._revoked: object = None
         self._plaintext_alarm: str | None = None
+        self._was_over_quota = False
 
     # --- Startup ---
 
@@ -544,6 +545,16 @@ class Node:
         if alarm and not self._plaintext_alarm:
             self._log.warning("plaintext accepted", reason=alarm)
         self._plaintext_alarm = alarm
+        self._check_quota()
+
+    def _check_quota(self) -> None:
+        quota = self.core.manager.quota
+        if quota.is_exceeded and not self._was_over_quota:
+            self._log.error("storage quota exceeded", reason=quota.rejection)
+        elif self._was_over_quota and not quota.is_exceeded:
+            self._log.info("below storage quota")
+        self._was_over_quota = quota.is_exceeded
+        self._reclaims.check_quota()
 
     def sync(self, done: Callable[[], None]) -> None:
         """Sync the write-ahead log to disk in a background thread, then call `done()`."""

@@ -82,8 +82,15 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
         clock_steps=node.clock_steps.count,
         activity=node.recent_activity() if request and request.activity else (),
     )
+    _add_storage_quota(status, node)
     _add_security(status, node)
     return status
+
+
+def _add_storage_quota(status: StatusResponse, node: "Node") -> None:
+    status.storage_quota_bytes = node.config.storage_quota_bytes
+    status.storage_used_bytes = node.core.engine.data_size().file_bytes
+    status.storage_quota_exceeded = node.core.manager.quota.is_exceeded
 
 
 def _add_security(status: StatusResponse, node: "Node") -> None:
@@ -169,6 +176,8 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     found = []
     if manager.disk_full:
         found.append("disk full: writes are refused until space is free")
+    if manager.quota.rejection is not None:
+        found.append(manager.quota.rejection)
     if manager.bootstrap is None:
         found.append(
             "waiting to be added with `kvorum member add`"

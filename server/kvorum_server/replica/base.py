@@ -63,6 +63,7 @@ class ReplicaBase:
         self.log_moments = LogMoments()
         self.disk_full = False
         self.free_bytes = self.resume_bytes = 0
+        self.quota_rejection: str | None = None
         self._sender_nodes: dict[ReplicaId, NodeId] = {}
         self._now = 0
 
@@ -132,10 +133,15 @@ class ReplicaBase:
         return self.disk_full or not self.consensus.quorum_has_space()
 
     def disk_full_reason(self) -> str | None:
-        """Return why writes are rejected for lack of disk space, or None if they are not."""
+        """Return the error message for writes that add data, if a full disk or the storage quota
+        prevents them. Otherwise return None. The catalog accepts all writes.
+        """
         if not self.quorum_is_full():
-            return None
-        needed = f"writes resume when {self.resume_bytes:,} bytes are free"
+            return None if self.group == CATALOG_GROUP else self.quota_rejection
+        needed = (
+            f"writes resume when {self.resume_bytes:,} bytes are free; delete keys or compact, or "
+            "add disk space"
+        )
         if self.disk_full:
             return f"the disk of the leader has {self.free_bytes:,} bytes for new data; {needed}"
         status = self.consensus.status()

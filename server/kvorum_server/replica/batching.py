@@ -140,8 +140,8 @@ def admit(
     """Parse and validate the encoded CommandBatch `commands`. `ids` holds their request ids.
 
     Args:
-        disk_full_reason: If set, only ``FREEING_COMMANDS`` and txns that store nothing are
-            accepted.
+        disk_full_reason: If set, only ``FREEING_COMMANDS`` and transactions that store nothing are
+            accepted. Other commands are rejected with this message.
         level: The feature level of the entry that will contain the commands.
         from_node: Whether the sender is another node instead of a client.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
@@ -190,8 +190,7 @@ def admit(
         elif authorizer is not None and (opened := authorizer.unstored_session(submission)):
             rejections.setdefault(position, opened)  # the result is returned without a log entry
         elif disk_full_reason and not _needs_no_space(submission):
-            message = f"{disk_full_reason}; delete keys or compact, or add disk space"
-            rejections.setdefault(position, error_result(DISK_FULL, message))
+            rejections.setdefault(position, error_result(DISK_FULL, disk_full_reason))
     if not rejections:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, rejections)
@@ -199,6 +198,10 @@ def admit(
 
 def _needs_no_space(submission: Submission) -> bool:
     command = submission.WhichOneof("command")
+    if command in ("prepare", "decide"):
+        # This includes aborts and the locks of a backup, which have no writes.
+        part = submission.prepare.part if command == "prepare" else submission.decide.part
+        return all(write.HasField("delete") for write in part.writes)
     return _stores_nothing(submission.txn) if command == "txn" else command in FREEING_COMMANDS
 
 

@@ -46,6 +46,15 @@ def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
     )
 
 
+def test_nearly_used_and_differing_storage_quotas_are_reported() -> None:
+    assert messages_of(healthy(1, storage_quota_bytes=1000, storage_used_bytes=800)) == []
+    nearly = healthy(1, storage_quota_bytes=1000, storage_used_bytes=810)
+    used, differing = messages_of(nearly, healthy(2, storage_used_bytes=5000))
+    assert used.startswith("warning: n1 uses 81% of its storage quota of 1,000 bytes")
+    assert differing.endswith("storage_quota_bytes differs: n1 has 1,000, n2 has 0")
+    assert messages_of(replace(nearly, storage_quota_exceeded=True)) == [], "that is an alarm"
+
+
 def test_expiring_certificates_are_reported() -> None:
     days = {"certificate_ends": NOW + 31 * DAY_SECONDS, "ca_ends": NOW + 3000 * DAY_SECONDS}
     assert messages_of(healthy(1, **days)) == []

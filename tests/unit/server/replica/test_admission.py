@@ -185,7 +185,7 @@ def test_full_disk_admits_only_commands_that_free_space(command: str) -> None:
     admitted = admit_batch(encoded(submission), disk_full="there are 7 free bytes")
     refused_for_space = codes(admitted) == [DISK_FULL]
     otherwise_admitted = not admit_batch(encoded(submission)).rejections
-    needs_space = command not in {*FREEING_COMMANDS, "txn"}  # an empty txn stores nothing
+    needs_space = command not in {*FREEING_COMMANDS, "txn", "prepare", "decide"}  # all are empty
     assert refused_for_space == (otherwise_admitted and needs_space)
 
 
@@ -207,6 +207,25 @@ def test_full_disk_admits_only_txns_that_store_nothing(
         operation = wire.Operation(txn=wire.Txn(success=[operation]))
     txn = wire.Txn(success=[wire.Operation(delete=wire.Delete(key=b"a"))], failure=[operation])
     admitted = admit_batch(encoded(Submission(txn=txn)), disk_full="there are 7 free bytes")
+    assert codes(admitted) == expected
+
+
+@pytest.mark.parametrize(
+    ("writes", "expected"),
+    [
+        ([], []),
+        ([wire.Operation(delete=wire.Delete(key=b"a"))], []),
+        ([wire.Operation(put=wire.Put(key=b"a"))], [DISK_FULL]),
+        ([wire.Operation(increment=wire.Increment(key=b"a"))], [DISK_FULL]),
+    ],
+)
+def test_full_disk_admits_aborts_and_transaction_parts_that_store_nothing(
+    writes: list[wire.Operation], expected: list[int]
+) -> None:
+    transaction = wire.TransactionId(number=bytes(16), primary=1, not_after=1)
+    part = wire.TransactionPart(writes=writes) if writes else None
+    decide = wire.Decide(transaction=transaction, commit=bool(writes), part=part)
+    admitted = admit_batch(encoded(Submission(decide=decide)), disk_full="there are 7 free bytes")
     assert codes(admitted) == expected
 
 

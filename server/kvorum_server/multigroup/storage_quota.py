@@ -1,0 +1,57 @@
+"""The storage quota: a limit on the size of a node's database files.
+
+Only admission on a leader enforces the quota, so it never affects how an entry is applied. Unlike
+a node with a full disk, a node over its quota keeps receiving entries and snapshots, because it
+could otherwise not apply the deletions that free its space. It also keeps its leaderships, because
+a transfer would only let the data grow until the next node reaches its quota.
+"""
+
+from kvorum_server.config import Config
+from kvorum_server.storage.engine import Engine
+
+RESUME_PERCENT = 95
+"""Writes resume below this share of the quota, so that the node does not switch back and forth."""
+
+FLUSH_MS = 500
+"""The minimum interval between the flushes that the quota requests."""
+
+
+class StorageQuota:
+    """Tracks whether the files of `engine` have reached the option ``storage_quota_bytes``."""
+
+    def __init__(self, config: Config, engine: Engine) -> None:
+        self._name = config.name
+        self._quota_bytes = config.storage_quota_bytes
+        self._engine = engine
+        self._next_flush_at = 0
+        self.rejection: str | None = None
+        """The error message for writes that add data, or None while the quota permits them."""
+
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether the partitions that this node leads reject writes that add data."""
+        return self.rejection is not None
+
+    def check(self, now: int) -> bool:
+        """Compare the size of the files with the quota. Return whether to flush the engine.
+
+        Rows in memory do not count, because their compressed size is unknown. They are flushed
+        early if they could reach the quota. `now` is the monotonic time in milliseconds.
+        """
+        if not self._quota_bytes:
+            return False
+        size = self._engine.data_size()
+        resume_bytes = self._quota_bytes * RESUME_PERCENT // 100
+        if size.file_bytes >= (resume_bytes if self.is_exceeded else self._quota_bytes):
+            self.rejection = (
+                f"storage quota exceeded: node {self._name} stores {size.file_bytes:,} bytes, "
+                f"storage_quota_bytes is {self._quota_bytes:,}, and writes resume below "
+                f"{resume_bytes:,}; delete keys and run 'kvorum compact --keep 1 --reclaim', or "
+                "raise the quota"
+            )
+            return False
+        self.rejection = None
+        if size.file_bytes + size.unflushed_bytes < self._quota_bytes or now < self._next_flush_at:
+            return False
+        self._next_flush_at = now + FLUSH_MS
+        return True
