@@ -169,8 +169,10 @@ class Configuration:
         return max(replicas, default=None)
 
     def has_lost(self, replica: ReplicaId) -> bool:
-        """Return whether the replica id `replica` once belonged to the group and has been removed.
-        Removal is permanent, because ids are not reused.
+        """Return whether the replica with the id `replica` was once a member of the group and has
+        been removed.
+
+        A removal is permanent, because replica ids are never reused.
 
         >>> Configuration((1, 3), (), (), (Member(1, 11), Member(3, 33)), 4).has_lost(2)
         True
@@ -258,9 +260,10 @@ class PreVoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """RequestVote of the Raft paper.
+    """The RequestVote message of the Raft paper.
 
-    ``transfer`` means that the leader requested this election, so leader stickiness does not apply.
+    ``transfer`` is true if the leader requested this election to transfer its leadership. A voter
+    may then grant its vote even though it has had recent contact with that leader.
     """
 
     term: int
@@ -386,8 +389,11 @@ NO_ROUND = ReadRound()
 class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
-    ``echo`` is the ``sent_at`` of the follower's latest response that the leader received.
-    ``log_time`` is the group's log time; release 0.1 sends 0.
+    ``echo`` returns a timestamp to the follower: the ``sent_at`` value of a heartbeat response that
+    the leader has received from it. The follower uses it to measure how stale its data is.
+
+    ``log_time`` is the group's clock in milliseconds, which supplies the timestamps of log entries.
+    Release 0.1 sends 0.
     """
 
     term: Final[int]

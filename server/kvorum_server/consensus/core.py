@@ -102,10 +102,10 @@ class ConsensusCore:
     ) -> None:
         """Start as a follower from the durable state.
 
-        `log_start` is the (index, term) of the last compacted entry, initially (0, 0), and
-        `configuration` is the configuration at that index. `applied` may exceed the saved commit
-        index; this is safe because only committed entries are applied. `ticks` is the node's tick
-        count, so that all leaders on a node send heartbeats in the same tick.
+        `log_start` is the (index, term) of the last compacted entry, initially (0, 0).
+        `configuration` is the membership at that index. `applied` may exceed the saved commit
+        index, which is safe because only committed entries are applied. `ticks` is the node's timer
+        tick count. Sharing it makes all leaders on a node send their heartbeats together.
         """
         self.elections = elections
         self.voter = Voter(self, elections)
@@ -208,15 +208,14 @@ class ConsensusCore:
 
     @property
     def log_time(self) -> int:
-        """The group's clock: the millisecond timestamp that the leader writes into log entries. It
-        advances even without writes.
+        """The Raft group's clock, in milliseconds. It advances even without writes.
 
-        On the leader, this is the stamp for a new entry. On other replicas, it is the time from
-        which they would continue as leader.
+        On the leader, this is the timestamp for a new log entry. On another replica, it is the time
+        from which that replica would continue if it were elected.
 
-        The time from a heartbeat is used only if the log ends with an entry of that leader's term.
-        That leader then knew every entry in this log, so no entry ages by more than the elapsed
-        time. A later leader may have started from a lower time and stamped entries with it.
+        A follower takes the time from the leader's heartbeats, but only if its log ends with an
+        entry of that leader's term. Otherwise the log may hold entries from another leader, whose
+        clock may have been behind. Those entries would appear older than they are.
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)
@@ -309,8 +308,8 @@ class ConsensusCore:
     def connection_lost(self, replica: ReplicaId) -> None:
         """Record that this node's connection to the node of `replica` is lost.
 
-        A follower of `replica` starts a pre-vote immediately, so the caller should first try to
-        reconnect and wait for a random delay.
+        If `replica` is the leader, this replica starts a pre-vote immediately. Before calling this
+        method, try to reconnect and wait for a random delay.
         """
         self.disconnected.add(replica)
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
@@ -333,9 +332,11 @@ class ConsensusCore:
         """Replace the log entries up to ``meta.index`` with the snapshot that `meta` describes
         (Raft paper, section 7).
 
-        Later entries are kept only if the log contains the snapshot's last entry. The caller must
-        write the SnapshotInstalled record in the same write as the next Ready, whose
-        ``messages_after_append`` acknowledge the snapshot to the leader.
+        Later entries are kept only if the log contains the snapshot's last entry.
+
+        The next output of :meth:`ready` acknowledges the snapshot to the leader, in
+        ``messages_after_append``. The caller must store that output and the SnapshotInstalled
+        record in one atomic write.
 
         Return False if the snapshot is not newer than the commit index, or if this replica is the
         leader. A leader has every committed entry, even if its commit index lags.
@@ -363,12 +364,13 @@ class ConsensusCore:
             self.become_follower(self.term, None, "the state is lost")
 
     def rebuild(self, meta: SnapshotMeta) -> bool:
-        """Resume applying entries after a lost state machine was restored from the snapshot that
-        `meta` describes. Committed entries after ``meta.index`` are delivered again.
+        """Resume applying log entries after this replica's lost data was restored from a snapshot.
 
-        The caller writes the StateRebuilt record. Return False and change nothing if `meta` is
-        older than the start of the log, or newer than the committed and durable entries. In the
-        second case, ``install`` may apply instead.
+        `meta` describes the snapshot. The committed entries after ``meta.index`` will be applied
+        again. The caller must write a StateRebuilt record to the write-ahead log.
+
+        Return False and change nothing if the snapshot is older than the start of the log, or newer
+        than the last committed, durable entry. For a newer snapshot, try :meth:`install` instead.
         """
         assert self.rebuilding, "rebuild requires a lost state"
         if not self.log.start_index <= meta.index <= min(self.commit, self.log.durable):
@@ -598,10 +600,12 @@ class ConsensusCore:
         return self.has_vote() and not self.rebuilding
 
     def has_vote(self) -> bool:
-        """Return whether this replica is a voter, in the old or the new configuration.
+        """Return whether this replica is a voter in the newest or in the last committed
+        configuration.
 
-        A removed voter counts until it knows that its removal is committed. If only its log has
-        that entry, no other replica can win (thesis 4.2.2). Its own vote is not counted then.
+        A voter that is being removed still counts until it knows that its removal is committed. It
+        may be the only replica whose log has the removal entry, and then no other replica can win
+        an election (Raft thesis, section 4.2.2). Such a replica does not count its own vote.
         """
         return self.is_voter() or self._was_voter()
 

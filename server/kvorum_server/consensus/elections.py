@@ -159,13 +159,15 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether this replica should retry its pre-vote, because a replica that rejected it
-        may now grant it. `request` is that replica's own pre-vote request, which shows that it has
-        also lost its connection to the leader.
+        """Return whether this replica should restart its pre-vote after receiving the pre-vote
+        request `request` from another replica.
 
-        The sender lost the leader later than this replica did, and cannot win itself. It rejected
-        the first pre-vote because it still had a live leader, so without a restart both would wait
-        for an election timeout. The sender does not restart in turn, since this replica can win.
+        It should if both replicas have lost their connections to the leader, and the sender's log
+        is too far behind for the sender to win.
+
+        The sender may have rejected the first pre-vote because it was still connected to the leader
+        then. Without a restart, both replicas would wait for an election timeout. The sender does
+        not restart in response, because this replica's log is recent enough to win.
         """
         state = self.core.state
         return (
@@ -177,12 +179,11 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should campaign only to pass its log entries on to the
-        candidate `source`, which lacks them. This applies to a replica that has lost its state
-        machine data and would otherwise wait.
+        """Return whether this replica should campaign although it has lost its state machine data.
 
-        It should if `source` is a voter that cannot win because its log is behind, and this
-        replica's log still has the missing entries. As the leader, it could send them.
+        Such a replica normally waits for another one to be elected. It campaigns if `source`, the
+        sender of `request`, is a voter whose log is too far behind to win. This replica's log must
+        also still have the entries that `source` lacks, so that it can send them as the leader.
         """
         core = self.core
         return (
@@ -196,12 +197,14 @@ class Voter:
         )
 
     def _has_live_leader(self, connection_lost: bool) -> bool:
-        """Return whether a leader was active within the minimum election timeout (Raft thesis,
-        section 4.2.3).
+        """Return whether this replica should reject candidates because its leader is still active
+        (Raft thesis, section 4.2.3).
 
-        If so, this voter supports no other candidate (leader stickiness). The exceptions are a
-        leader transfer, a leader that stepped down, and both the candidate and the voter having
-        lost their connections to the leader. `connection_lost` is the candidate's report of that.
+        A leader counts as active if it made contact within the minimum election timeout and has not
+        stepped down. It does not count if both this replica and the candidate have lost their
+        connections to it. `connection_lost` is true if the candidate has reported such a loss.
+
+        The result does not apply to an election for a leadership transfer.
         """
         core = self.core
         if isinstance(core.state, Leader):

@@ -49,8 +49,11 @@ class Follower:
         self._reached_at = 0
 
     def fresh_at(self, applied: int) -> int:
-        """Return the latest time (ms) at which this follower is known to have had all committed
-        writes, or 0 if no such time is known. `applied` is the follower's last applied log index.
+        """Return the latest time (ms) as of which this follower's data is known to be up to date,
+        or 0 if no such time is known.
+
+        The follower has applied every write that was committed by that time. `applied` is its last
+        applied log index.
         """
         if self._confirmed is not None and self._confirmed[0] <= applied:
             self._fresh_at = max(self._fresh_at, self._confirmed[1])
@@ -58,11 +61,12 @@ class Follower:
         return self._fresh_at
 
     def caught_up_at(self, applied: int) -> int:
-        """Estimate the latest time (ms) at which the leader had committed no entry beyond the log
-        index `applied`. Return 0 if no such time is known.
+        """Estimate the latest time (ms) at which the leader's commit index was at most `applied`.
+        Return 0 if no such time is known.
 
-        Unlike ``fresh_at``, the result ignores network delays, so it must not be used for reads. In
-        return, it also advances on a follower that is always a few entries behind.
+        The estimate ignores network delays, so do not use it to limit the staleness of reads. Use
+        :meth:`fresh_at` for that. Unlike that method's result, the estimate also advances on a
+        follower that is always a few entries behind.
         """
         if self._announced is not None and self._announced[0] <= applied:
             self._reached_at = self._announced[1]
@@ -155,11 +159,15 @@ class Follower:
         core.send(source, response)
 
     def handle_heartbeat(self, source: ReplicaId, request: HeartbeatRequest) -> None:
-        """Advance the commit index to the one in the leader's heartbeat, and respond. The leader
-        never sends a commit index beyond the entries that this follower has acknowledged.
+        """Advance the commit index to the one in the leader's heartbeat, and respond.
 
-        The echoed time is used only if it is between the first response to this leader and now. A
-        time from before a restart comes from a different clock.
+        The leader never sends a commit index beyond the entries that this follower has
+        acknowledged.
+
+        ``request.echo`` is a timestamp from one of this follower's earlier responses. It is used to
+        measure how stale the follower's data is. It is ignored unless it lies between the first
+        response to this leader and now, because a timestamp from before a restart comes from a
+        different clock.
         """
         core = self.core
         assert request.commit <= core.log.last_index, "the commit index exceeds the log"

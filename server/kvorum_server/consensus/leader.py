@@ -361,8 +361,9 @@ class Leader:
         """Return the highest log index that the leader may send to a follower now. `progress` is
         the follower's replication state.
 
-        A learner gets only committed entries. A configuration that it has not seen may need its
-        vote, and with entries that no other replica has, it would reject every candidate.
+        A learner gets only committed entries. The reason is that a configuration that the learner
+        has not received yet may make it a voter. If the learner then held entries that no other
+        replica has, it would reject every candidate, although its vote may be needed.
         """
         core = self.core
         return core.commit if progress.is_learner else core.log.last_index
@@ -410,9 +411,12 @@ class Leader:
         """Yield (follower, commit index) for each follower that serves client watches and has not
         been sent its latest commit index.
 
-        Yield nothing while entries are in flight, since later appends carry the commit index, or
-        before the leader has served its own clients. Followers without watches learn the index from
-        the next append or tick, which saves a message for each single put.
+        Yield nothing while the log has uncommitted entries, because later append requests carry the
+        commit index. Also yield nothing until the leader has applied all entries, so that its own
+        clients are served first.
+
+        Followers without watches learn the commit index from the next append request or timer tick.
+        This saves one message per write when writes arrive one at a time.
         """
         commit = self.core.commit
         if commit == self.core.log.last_index == self.core.applied_index:
@@ -476,13 +480,15 @@ class Leader:
     def _handle_heartbeat_response(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        """Record the heartbeat response of the follower `source`. Also resume replication to that
-        follower, in case an earlier append request or its response was lost.
+        """Record a heartbeat response from the follower `source`, and resume replication to it.
 
-        A probe is resent. A follower with requests in flight gets an empty append, and returns to
-        probing if it rejects that. A follower that is waiting for a snapshot gets an empty append
-        at the start of the log, so that it resumes even if its acknowledgement of the snapshot was
-        lost.
+        An earlier message may have been lost, so the follower gets another append request:
+
+        - If the leader is still searching for the end of the follower's matching log, it resends
+          its last request.
+        - If requests are in flight, it sends an empty one. A rejection restarts that search.
+        - If the follower is waiting for a snapshot, it sends an empty request for the start of the
+          log. This recovers from a lost acknowledgement of the snapshot.
         """
         core = self.core
         progress.sent_at = response.sent_at
@@ -506,13 +512,12 @@ class Leader:
     # --- Read rounds ---
 
     def _start_freshness_round(self) -> None:
-        """Send heartbeats to confirm leadership (Raft's ReadIndex), although no reads are waiting.
-        The confirmation lets followers bound the staleness of their data.
+        """Start a round of heartbeats that confirms leadership (Raft's ReadIndex), although no
+        reads are waiting. Followers use the confirmation to bound the staleness of their data.
 
-        This is needed only if a follower has reported a clock value that no round has confirmed
-        yet.
-
-        Times are compared for inequality, because a follower's clock resets when it reboots.
+        Each heartbeat response carries the follower's current time. A round starts only if some
+        follower's latest time differs from the one that the last round confirmed. A lower time
+        counts too, because a follower's clock resets when it reboots.
         """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
@@ -546,11 +551,12 @@ class Leader:
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
-        """Check whether a quorum has answered the current round of heartbeats. If so, mark the
-        linearizable reads that waited for this round as ready to be served.
+        """Complete the current round of heartbeats if a quorum has responded to it. The
+        linearizable reads that waited for the round may then be served.
 
-        This also proves that this replica was the leader when the followers sent their earlier
-        responses, so its commit index covered everything committed by then.
+        A completed round also proves that this replica was still the leader when the round started.
+        Its commit index then covered all committed entries, including those committed before each
+        follower's previous response. Followers use this to bound the staleness of their data.
         """
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND

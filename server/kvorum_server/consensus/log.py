@@ -24,13 +24,12 @@ def entry_bytes(entry: Entry) -> int:
 class _PendingWrite:
     """A log write in flight that ends with the entry (``index``, ``term``).
 
-    When it completes, the log is durable up to the index ``confirms``.
+    When the write completes, the log is durable up to the index ``confirms``.
 
-    Several writes may be in flight, and the entries of one may be replaced before it completes,
-    even by an entry with the same index and term. Suppose (7, term 2) is written, replaced by (7,
-    term 3) and then restored. Completion of the first write does not make it durable, because a
-    crash could leave the second write on disk. Truncation therefore lowers ``confirms`` of every
-    pending write.
+    Truncating the log lowers ``confirms`` in every pending write. Comparing index and term would
+    not be enough, because several writes may be in flight. For example, three writes store entry 7
+    with term 2, then term 3, and then term 2 again. When the first write completes, the entry is
+    not durable, because a crash could leave the second write on disk.
     """
 
     index: int
@@ -175,14 +174,14 @@ class Log:
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
         """Return the (index, term) of the last entry at which this log can still match another
-        replica's log. The other log is known to have an entry at `index` with the given `term`.
+        replica's log.
 
-        That is the last position up to `index` whose term is at most `term`.
+        The other log has an entry with `term` at `index`, which may be its last one. The result is
+        the last entry of this log whose index is at most `index` and whose term is at most `term`.
+        No later entry up to `index` can match, because terms never decrease along a log.
 
-        Another log that has `term` at `index`, or ends there, cannot match at any later position,
-        because terms never decrease along a log. One response thus skips all entries of the
-        conflicting terms on both sides (the optimization at the end of section 5.3 of the Raft
-        paper).
+        This lets one response skip all entries of the conflicting terms in both logs (Raft paper,
+        end of section 5.3).
         """
         held = max(0, min(index, self.last_index) - self.start_index)
         count = bisect_right(self._entries, term, 0, held, key=lambda entry: entry.term)

@@ -61,12 +61,13 @@ class Paxos:
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether this voter may vote for the candidate that sent `request`. A Multi-Paxos
-        winner fetches its missing entries from a voter, so the voter's `log` must still contain
-        them.
+        """Return whether the candidate that sent `request` has enough log entries to get a vote.
+        `log` is the voter's own log.
 
-        If the voter has compacted such entries, the candidate needs a snapshot and is rejected. A
-        candidate that Raft would accept is always accepted.
+        As in Raft, a candidate with an up-to-date log is always accepted. In Multi-Paxos, the
+        winner can fetch missing entries from a voter, so a candidate that is behind is accepted
+        too. The exception is a candidate that may lack entries that `log` has already compacted,
+        because it would need a snapshot.
         """
         is_complete = log.is_up_to_date(request.last_index, request.last_term)
         return is_complete or request.commit >= log.start_index
@@ -103,14 +104,13 @@ class LogRecovery(Candidate):
     """The role of a replica that has won a Multi-Paxos election, but must fetch missing log entries
     from a voter before it can lead.
 
-    The voter's log contains every chosen entry, so conflicting local entries were never chosen. The
-    log is therefore updated in place, like a follower's. Recovery can safely stop halfway: if the
+    That voter's log contains every committed entry. Local entries that conflict with it were never
+    committed, so they are overwritten, as on a follower. Fetching can safely stop halfway. If the
     voter fails or the timeout expires, another election follows.
 
-    The fetched entries may contain a new configuration. The votes must be a quorum of that
-    configuration, or this replica could lead alongside the leader of the group's current members.
-    Late votes may therefore be needed; they count if the voter's log is not ahead of the recovered
-    log.
+    The fetched entries may change the group's membership. The votes must then form a quorum of the
+    new membership, or the group could have two leaders. Votes that arrive after the election may be
+    needed for this. Such a vote counts if its sender's log is not ahead of the fetched log.
     """
 
     __slots__ = ("_end", "_requested", "_voter")

@@ -94,8 +94,9 @@ class Progress:
         """Record that the follower's log matches the leader's up to the index `matched`. Return
         whether that index is higher than the one recorded before.
 
-        Progress, or a response to the probe, switches to REPLICATE unless the next entries are
-        compacted.
+        Switch to the REPLICATE state if the index is higher, or if it is unchanged in the PROBE
+        state. Do not switch if `matched` is below `log_start`, because the leader has then
+        compacted the entries that the follower needs next.
         """
         advanced = matched > self.matched
         if not advanced and not (matched == self.matched and self.state is ProgressState.PROBE):
@@ -111,11 +112,15 @@ class Progress:
         return advanced
 
     def rejected(self, refused_index: int, agreement: int) -> None:
-        """Handle the follower's rejection of the entries after `refused_index`.
+        """Handle a follower's rejection of an append request, by retrying from an earlier log
+        index.
 
-        `agreement` is the last index at which the two logs may match.
+        The rejected request had the entries after `refused_index`. `agreement` is the last index at
+        which the two logs may match.
 
-        Stale rejections are ignored: those up to ``matched``, and those not for the current probe.
+        An outdated rejection is ignored. In the PROBE state, that is one for any request except the
+        latest. In the REPLICATE state, it is one for an index that is already known to match. In
+        the SNAPSHOT state, every rejection is outdated.
         """
         match self.state:
             case ProgressState.PROBE:

@@ -45,8 +45,8 @@ class ReadRounds:
         """Return whether the leader should start a round of heartbeats to confirm linearizable
         reads. That is the case if reads are queued and no earlier reads still await confirmation.
 
-        A new round replaces a round without reads. The leader runs such rounds on its regular
-        heartbeats to confirm the freshness of its followers (bounded staleness).
+        The leader also runs rounds for which no reads wait, so that followers can bound the
+        staleness of their data. Such a round does not delay a new one, which replaces it.
         """
         return bool(self._waiting) and not self._in_flight
 
@@ -57,12 +57,13 @@ class ReadRounds:
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
         """Start a round of heartbeats that confirms leadership for all queued reads, and return the
-        round's id. The reads will wait for the commit index `commit`.
+        round's id.
 
-        `leader` is this replica's id, which counts as the first response to the round.
+        The reads will be served once the log is applied up to `commit`, the current commit index.
+        `leader` is this replica's id. The leader counts towards the round's quorum.
 
-        The leader must have committed an entry of its own term. Before that, its commit index may
-        be behind what its predecessor acknowledged (etcd issue 7331).
+        Call this only after the leader has committed an entry of its own term. Before that,
+        `commit` may omit writes that the previous leader acknowledged (etcd issue 7331).
         """
         assert not self._in_flight, "one round with reads at a time"
         self.counter += 1

@@ -220,11 +220,12 @@ def _stores_nothing(txn: Txn) -> bool:
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Flag the commands at the indexes `positions` in `submissions` to fail with a LOCKED error,
-    because an earlier request is waiting for their keys. Return all commands as an encoded batch.
+    """Mark commands so that they fail with a LOCKED error, because an earlier request is waiting
+    for their keys. Return all `submissions` as an encoded batch.
 
-    The commands are rejected at apply and not here, because only apply knows whether a command is a
-    retry of one that has already taken effect.
+    `positions` holds the indexes of the commands to mark. They are still appended to the log, and
+    fail only when they are applied. Only then is it known whether a command is a retry of one that
+    has already taken effect.
     """
     for position in positions:
         submissions[position].must_yield = True
@@ -232,13 +233,12 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return an encoded LOCKED error for each two-phase commit Prepare command whose keys an
-    earlier request is waiting for. The errors are keyed by the command's index in `submissions`.
+    """Return an encoded LOCKED error for each Prepare command whose keys an earlier request is
+    waiting for. The errors are keyed by the command's index in `submissions`.
 
-    `positions` lists the indexes of all commands, of any kind, that conflict with an earlier
-    request.
-
-    Below feature level 5, no other command can be made to wait for a queued transaction.
+    `positions` lists the indexes of all commands that conflict with an earlier request. This
+    function is used below feature level 5, where only Prepare (phase one of a commit) can be
+    rejected for that reason.
     """
     result = locked().result().SerializeToString()
     return {index: result for index in positions if submissions[index].HasField("prepare")}

@@ -211,12 +211,11 @@ class ReadQueue:
     # --- Running queries ---
 
     def serve(self, outbox: Outbox) -> None:
-        """Run the queries that are ready. Stop early at the limits on keys, rows and reply bytes in
-        ``outbox.budget``.
+        """Run the queries that are ready, and queue their results in `outbox`.
 
-        ``TurnBudget`` limits keys, rows and bytes, so that queries cannot delay heartbeats.
-        Remaining queries continue in the next call, which follows immediately. A long scan advances
-        by ``scan_slice_rows`` rows per call.
+        Stop early at the limits on keys, rows and reply bytes in ``outbox.budget``, so that queries
+        cannot delay heartbeats. The remaining queries continue in the next call, which follows
+        immediately. A long scan reads ``scan_slice_rows`` rows per call.
         """
         replica = self._replica
         applied = replica.applied[0]
@@ -359,12 +358,12 @@ class ReadQueue:
         read: PendingRead,
         result: Result,
     ) -> bool:
-        """Postpone a query if its result shows that a transaction has locked the queried keys.
+        """Postpone a query if its `result` shows that a transaction has locked the queried keys.
         Return True if the query will be retried later, or False if `result` is final.
 
-        A linearizable read is retried as its client would retry it, ignoring locks acquired after
-        its first attempt. A transaction's optimistic read waits for those too, because it needs the
-        state after them.
+        The retry of a linearizable read ignores locks that were acquired after the first attempt,
+        as a retry by the client would. A read in an optimistic transaction waits for those newer
+        locks too, because it needs the values that their owners write.
         """
         replica = self._replica
         query, log_time = read.query, replica.log_time

@@ -374,13 +374,14 @@ class Replica(ReplicaBase):
 
     def compact_log(self, checkpoint_index: int, log_bytes_max: int, outbox: Outbox) -> None:
         """Discard old log entries, now that the state machine's data is durable up to the log index
-        `checkpoint_index`. Such a flush of the data is called a checkpoint.
+        `checkpoint_index`.
 
-        Keep a tail for slow followers and the entries that snapshot receivers need, unless the log
-        is too long. `log_bytes_max` is this replica's share of the node's limit.
+        Keep the last ``log_tail_entries`` of those entries for slow followers. Also keep the
+        entries that followers will need after installing a snapshot. Both are dropped if the log is
+        too large for `log_bytes_max`, this replica's share of the node's limit.
 
-        Entries covered by the previous checkpoint are not kept as a tail. Otherwise the few entries
-        of an idle group would keep all later write-ahead log segments on disk.
+        Entries up to the previous `checkpoint_index` are not kept for slow followers. Otherwise the
+        few entries of an idle group would keep all later write-ahead log segments on disk.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()

@@ -213,14 +213,14 @@ class Requests:
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
         """Queue `submission`, a command that this node generated itself, usually to continue a
-        transaction after another group has responded.
+        transaction after another Raft group has responded.
 
-        `deferred` names the ``DeferredRequest`` that the command follows from.
+        `deferred` is the name of the request to which that group responded. The command is proposed
+        immediately if `is_urgent` is true, and otherwise at the next timer tick. It is ignored if
+        `in_flight_max` commands of its kind are already queued or in flight.
 
-        It is proposed immediately if `is_urgent`, and otherwise at the next tick.
-
-        At most ``in_flight_max`` commands of each kind are queued or in flight. A queued command
-        waits for log capacity: dropping it would repeat the request and fill other groups' logs.
+        If the log is full, the command stays queued. Dropping it would cause the request to be sent
+        again, which would fill the logs of the other groups.
         """
         admitted = _own_command(submission)
         if deferred not in self.follow_ups and self._own[admitted.ids[0]] < in_flight_max:
@@ -314,12 +314,17 @@ class Requests:
     # --- Proposing ---
 
     def propose(self, level: int, outbox: Outbox) -> None:
-        """Append the accepted client commands to the log. If there are new linearizable queries,
-        also start a confirmation of leadership for them (Raft's ReadIndex).
+        """Append the accepted commands to the log. If there are new linearizable queries, also
+        start a confirmation of leadership for them (Raft's ReadIndex).
 
-        The node's own maintenance commands go last, so that a lease survives if it is renewed just
-        as it is due to expire. Follow-up commands (see ``queue_follow_up``) go before ordinary
-        client commands, and wait while the log is full.
+        The commands are appended in this order:
+
+        1. Urgent client commands (lease renewals).
+        2. Commands from ``queue_follow_up``, which continue transactions. These stay queued while
+           the log is full.
+        3. Other client commands.
+        4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
+           survives if it is renewed just as it is due to expire.
         """
         for admitted in self._own_new:
             self._batcher.add(THIS_NODE, admitted)

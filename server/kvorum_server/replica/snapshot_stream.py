@@ -167,18 +167,18 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Receives one snapshot from the leader, chunk by chunk and in order. The snapshot's rows are
-    stored apart from the replica's current data, under a new key prefix.
-
-    ``space`` is the number in that prefix.
+    """Receives one snapshot from the leader, chunk by chunk and in order.
 
     Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
     sender resumes from that chunk.
 
-    No record refers to the space yet, so the next startup or transfer deletes the rows of an
-    interrupted transfer. The meta row, which holds the applied index, is written with the last
-    chunk. A partial snapshot therefore never appears complete, even if the engine restarts from
-    files older than the installation.
+    The rows are stored apart from the replica's current data, under the new key prefix number
+    `space`. The write-ahead log does not refer to that prefix until the snapshot is installed. If
+    the transfer is interrupted, the next startup or transfer deletes the rows.
+
+    The row that holds the applied index is written with the last chunk. A partial snapshot
+    therefore never appears complete, even if the storage engine restarts from files that predate
+    the installation.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:

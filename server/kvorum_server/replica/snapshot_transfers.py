@@ -114,9 +114,9 @@ class SnapshotTransfers:
         """Schedule sending a snapshot to the follower `target`, which needs log entries that the
         leader has already compacted.
 
-        If the on-disk ``LogTail`` still has those entries, they are sent instead.
-
-        The follower may have installed a snapshot a moment ago and already need a newer one.
+        If ``LogTail``, the on-disk copy of the log, still has those entries, send them instead. Do
+        nothing if a snapshot is still being sent to `target`. Finished transfers are closed first,
+        because a follower that has just installed a snapshot may already need a newer one.
         """
         self._end_arrived()
         if target in self._senders:
@@ -129,12 +129,14 @@ class SnapshotTransfers:
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
         """Schedule a snapshot for the follower `target`, which has lost its state machine data. Do
-        nothing if one is already being sent to it.
+        nothing if one is already being sent, because the follower repeats its request periodically.
 
-        The follower repeats its request and keeps acknowledging entries. Its matched index is
-        therefore no sign of progress, and the transfer ends when the last chunk is acknowledged. If
-        that snapshot was unusable, the follower asks again. It installs any snapshot that its log
-        continues from, even one older than the commit index.
+        Such a follower still has its log and keeps acknowledging entries, so its log index does not
+        show whether the snapshot has arrived. The transfer ends when the last chunk is
+        acknowledged.
+
+        The follower can install any snapshot that leaves no gap before its log, even one older than
+        the commit index. If the snapshot is unusable, the follower requests another.
         """
         replica = self._replica
         configuration = replica.consensus.configuration
@@ -248,12 +250,14 @@ class SnapshotTransfers:
 
     @property
     def is_sending(self) -> bool:
-        """Whether a snapshot is being sent."""
+        """Whether this replica is sending a snapshot to any follower."""
         return bool(self._senders)
 
     @property
     def chunks_in_flight(self) -> int:
-        """The largest number of unacknowledged chunks in any transfer."""
+        """The highest number of sent but unacknowledged chunks among this replica's outgoing
+        snapshot transfers.
+        """
         return max((sender.chunks_in_flight for sender in self._senders.values()), default=0)
 
     @property
@@ -305,15 +309,18 @@ class SnapshotTransfers:
         chunk: SnapshotChunk,
         outbox: Outbox,
     ) -> None:
-        """Handle a snapshot chunk. Only the leader of the current term may send one.
+        """Store the rows of a snapshot `chunk` from the leader of the current term, and respond.
+        Ignore a chunk from any other sender.
 
-        A node with a full disk ignores the chunk; the sender resends it and eventually times out.
+        If this node's disk is full, ignore the chunk too. The leader resends it and eventually
+        times out.
 
-        The first chunk allocates a new space (key prefix), and the rows are written there. After
-        the last chunk, the ReplicaManager flushes the engine and only then asks the consensus core
-        to install the snapshot. The log change and the ``SnapshotInstalled`` record are in the same
-        write. A transfer is dropped with its rows if the commit index passes it, the leader changes
-        or it times out.
+        The first chunk allocates a new storage key prefix for the rows. After the last chunk, the
+        ReplicaManager flushes the storage engine, and then installs the snapshot. The change to the
+        Raft log and the ``SnapshotInstalled`` record are stored in one atomic write.
+
+        An unfinished transfer and its rows are dropped if the commit index passes the snapshot's
+        index, the leader changes, or the transfer times out.
         """
         replica = self._replica
         if replica.disk_full:

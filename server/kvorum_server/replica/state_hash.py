@@ -59,15 +59,16 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """Yield the storage rows that must be equal on all replicas that have applied the same log
     entries.
 
-    Keys are returned without the space prefix. All rows are shared except these:
+    Keys are returned without the replica's key prefix. These rows may differ, and are omitted:
 
-    * The cleanup cursor (``CLEARED``), which is specific to each replica.
-    * History and event rows at or below the compacted revision C. Each replica deletes them at its
-      own pace (see ``kv/compaction.py``) and moves still-readable versions from event rows to
-      history rows. Nothing above C is deleted or moved, and C is in the meta row.
+    - The row ``CLEARED``, which records how much compacted history this replica has deleted.
+    - Past key versions and watch events at or below the compacted revision. Each replica deletes
+      them at its own pace (see ``kv/compaction.py``). Newer rows are never deleted or moved, and
+      the compacted revision itself is in a row that is yielded.
 
-    One kind of readable data is therefore not covered: a version written at or before C and
-    superseded after C. Replicas may store it in different rows.
+    This omits one kind of readable data: a key version that was written at or before the compacted
+    revision and replaced after it. Each replica moves such a version from its event row to its
+    history row at a different time.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:
