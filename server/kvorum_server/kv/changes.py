@@ -21,19 +21,18 @@ Change = tuple[Position, bytes, bytes, int]
 
 
 class Changes:
-    """Reads the watch events of one Raft group, from memory if they are recent and otherwise from
-    the storage engine.
+    """Reads the watch events of one Raft group in order, from memory or from the storage engine.
 
-    Use it only after the rows of a turn (one batch of events) are written, and before the next
-    turn.
+    The node works in *turns*. Each turn processes one batch of input, and writes the resulting rows
+    to the engine. Use this class only after that write and before the next turn.
 
-    Events are read in order from the *event* rows. The events of the latest turn are also kept in
-    memory by ``mvcc``, so a watch that is up to date needs no engine read.
+    The ``mvcc`` module keeps the events of the latest turn in memory, so a watch that is up to date
+    needs no engine read. Older events are read from the engine's event table.
 
-    Compacted rows are deleted at the start of a turn, and only up to the revision that was
-    compacted at the end of the previous turn. Events and previous versions that a turn compacts are
-    therefore still readable at its end, and ``oldest_revision`` lags by one turn. As a result,
-    compaction never ends a watch that is up to date.
+    Compacted rows are deleted at the start of a later turn, never in the turn that compacts them.
+    Their events and key versions are thus still readable at the end of that turn, and
+    ``oldest_revision`` lags by one turn. As a result, compaction never ends a watch that is up to
+    date.
     """
 
     __slots__ = (
@@ -61,10 +60,11 @@ class Changes:
         return self._versions.revision + 1, 0
 
     def oldest_stored_revision(self) -> int:
-        """Return the first revision whose events are all still stored.
+        """Return the first revision whose watch events are all still stored.
 
-        This is the compacted revision, which precedes ``oldest_revision``. But releases up to 0.2.0
-        delete its events too, and this replica's rows may have been written by one of them.
+        This is normally the revision of the last compaction, which is ``oldest_revision - 1``.
+        Releases up to 0.2.0 also deleted the events of that revision. If such a release has done
+        so, the result is higher.
         """
         cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
         last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0

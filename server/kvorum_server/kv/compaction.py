@@ -46,12 +46,16 @@ SLACK = 10
 
 
 class Cleaner:
-    """Deletes one replica's compacted history in batches, and resumes after a restart.
+    """Deletes one replica's compacted history from storage, in batches.
 
-    It visits event rows from the oldest up to the last entry that is entirely at or below the
-    compacted revision, and deletes those that are entirely below it. The cost is proportional to
-    the number of writes. A cursor row is written together with the deletions. Without it, every
-    batch would have to skip the engine's tombstones for the rows deleted earlier.
+    It reads the stored watch events, oldest first, to find the key versions to delete. It stops
+    after the last log entry whose events are all at or below the compacted revision. A row of
+    events is itself deleted if all its events are below that revision. The cost is proportional to
+    the number of writes.
+
+    The position reached is stored together with the deletions, so that the work resumes there, even
+    after a restart. Otherwise every batch would have to skip the storage engine's tombstones for
+    the rows that were deleted earlier.
     """
 
     __slots__ = (
@@ -110,20 +114,21 @@ class Cleaner:
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Delete the old key versions that compaction has made unreadable, for one stored batch of
-        watch events (`row`). Only the keys of those events are checked. Return the number of
-        events.
+        """Delete the key versions that compaction has made unreadable, for the keys of the watch
+        events in `row`. Return the number of those events.
 
-        Let C be `compacted_revision`. For an event (key, r) that superseded revision p:
+        These rules apply to each event:
 
-        1. The history row (key, p) is deleted, because reads at C or above see (key, r) or a newer
-           version.
-        2. If the event is a deletion, its tombstone (key, r) is deleted too, because no older
-           version remains.
-        3. Otherwise, if (key, r) was superseded after C, it is still readable but is about to lose
-           its event row. Its value is copied into its history row. If it was superseded at or below
-           C, rule 1 removes it. A current version has its own row, and apply inlines it when it is
-           superseded.
+        1. Delete the version that the event replaced. Reads at `compacted_revision` or later see a
+           newer version.
+        2. If the event deleted its key, also delete the deletion marker, because no older version
+           remains.
+        3. If the event's own version was replaced after `compacted_revision`, copy that version
+           into its history row. It is still readable, but the event that holds its value will be
+           deleted.
+
+        A version that was replaced earlier is deleted by rule 1. A key's current version has its
+        own row, and is copied to the history when a write replaces it.
         """
         overlay = self._overlay
         found = events(row)

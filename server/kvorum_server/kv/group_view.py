@@ -137,16 +137,19 @@ def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> in
 
 
 def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0) -> MetaRow:
-    """Return the initial metadata of a Raft group that is restored from a backup: its log index,
-    term, timestamp and revisions. `saved` holds the group's values in the backup.
+    """Return the initial log index, term, timestamp and revisions of a Raft group that is restored
+    from a backup. `saved` holds the group's values in the backup.
 
-    The revision is the saved one plus `revision_bump`, or `revision_min` if that is above the saved
-    one, which keeps it above earlier restores. All lower revisions are compacted. A client that
-    watches or reads at an old revision therefore gets ``Compacted`` instead of missing lost writes,
-    and fencing tokens keep increasing across the restore.
+    The new revision is `revision_min` if that exceeds the saved revision. This lets an operator
+    start above earlier restores. Otherwise it is the saved revision plus `revision_bump`. Fencing
+    tokens therefore keep increasing across the restore.
 
-    The index is also raised by the bump. Session ids derive from indexes, so an old id cannot
-    identify another client's session. Log time and term continue from their saved values.
+    All lower revisions count as compacted. A client that watches or reads at an old revision gets
+    ``Compacted``, so lost writes do not go unnoticed.
+
+    The log index also increases by `revision_bump`. Session ids are derived from log indexes, so
+    this keeps an old id from matching a new session. The term and timestamp keep their saved
+    values.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
     MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107, format=1)
@@ -183,10 +186,14 @@ def restored_leases(
 def restored_items(
     space: int, items: Iterable[BackupItem], level: int
 ) -> dict[bytes, bytes | None]:
-    """Return the storage rows for the keys in a backup and for their attachments to leases.
-    `level` is the feature level of the restored cluster.
+    """Return the storage rows for the key-value `items` of a backup, including the rows that attach
+    keys to leases.
 
-    The rows refer to no events, because events below the compacted revision are never read.
+    `space` is the number that prefixes the replica's storage keys. `level` is the feature level
+    (format version) of the restored cluster.
+
+    No watch events are stored for the items. Their revisions count as compacted, so such events
+    would never be read.
     """
     prefix, lease_prefix = table_prefix(space, Table.CURRENT), table_prefix(space, Table.LEASE_KEY)
     rows: dict[bytes, bytes | None] = {}

@@ -61,11 +61,13 @@ class History:
     def version_at(
         self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
     ) -> bytes | None:
-        """Return the version of `key` at `revision`, or None if the key did not exist.
+        """Return the version of `key` at `revision`, or None if the key did not exist then.
 
-        This is the current row if it is not newer than `revision`, otherwise the newest history row
-        at or below `revision`, unless that is a tombstone. `pending` supplies the events of the
-        entry being applied, which are not yet stored as rows.
+        The key's current version is returned if it was written at or before `revision`. Otherwise
+        the result is the newest past version up to `revision`, or None if that marks a deletion.
+
+        `pending` looks up the writes of the log entry that is being applied, because its watch
+        events are not in storage yet.
         """
         escaped = escape(key)
         current = read_current(view, self.space, self._current_prefix + escaped)
@@ -77,12 +79,13 @@ class History:
         return self._resolve(view, escaped, *newest, pending)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield (key, version) for each key in the range at the query's revision. The keys are in
-        their escaped storage encoding.
+        """Yield (key, version) for each key in the range of `query` at ``query.revision``, in scan
+        order. The keys are in their escaped storage encoding.
 
-        Merges the current and history tables in scan order. Yields None for work that found
-        nothing, so that the caller can count its effort and pause at any point. For a count-only
-        query, past versions are not resolved and are empty.
+        Both current and past versions are read. Reading a row that produces no result yields None,
+        so that the caller can count the work and pause at any point.
+
+        For a count-only query, a past version is not loaded and is yielded as empty bytes.
         """
         revision, reverse = query.revision, query.reverse
         currents = current_rows(view, self.space, query)

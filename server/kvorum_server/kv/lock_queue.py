@@ -183,10 +183,11 @@ class LockQueue:
             entry.extend(log_time)
 
     def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
-        """Return whether the keys in `footprint` conflict with an abandoned lock. A lock counts as
-        abandoned if it is old enough that its client has probably crashed.
+        """Return whether the keys in `footprint` conflict with a lock that is so old that its
+        client has probably crashed.
 
-        Priority would not help the request, and it would block others until the lock times out.
+        A request for such keys gains nothing from a place in the lock queue. It would only block
+        other requests until the lock times out.
         """
         old = self._locks.prepared_until(log_time - max(self._patience_ms, 2 * self._lock_ms))
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
@@ -212,12 +213,14 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Create, renew or release a transaction's reservation of keys. A reservation gives the
-        transaction priority over later requests. Return False if the transaction must still wait
-        for the keys, and True otherwise.
+        """Create, renew or release a transaction's reservation of keys, which gives it priority
+        over later requests.
 
-        ``applied`` and ``last_index`` are log indexes of this replica. Raises Rejection if the
-        queue is full or waiting in it is pointless.
+        Return False if the transaction must still wait for the keys, and True otherwise. `applied`
+        is this replica's last applied log index, and `last_index` is the end of its log.
+
+        Raise Rejection if the lock queue is full, or if a reservation to renew has expired or was
+        lost.
         """
         ticket = request.ticket
         if not request.hold_ms:
@@ -313,11 +316,11 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the waiting request `own` is now the next one allowed to lock or write its
-        keys. It must still wait until the Raft log is applied up to `last_index`, because earlier
-        log entries may change those keys.
+        """Record that the queued request `own` is next in line for its keys.
 
-        Conflicting queue entries that have expired lose their priority.
+        The request must still wait until the Raft log is applied up to `last_index`, because the
+        entries up to there may change those keys. Any expired request in the queue that conflicts
+        with `own` loses its priority.
         """
         own.barrier = last_index
         for entry in self._candidates(own.footprint):

@@ -87,13 +87,14 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether `key` has no write lock that blocks a read. A lock acquired after
-        `asked_at` is ignored. `asked_at` is the Raft log timestamp (ms) at which the read first
-        arrived.
+        """Return whether `key` may be read, which is the case unless a transaction has locked it
+        for writing.
 
-        An exclusive lock blocks readers because its transaction may already be committed in another
-        group, and a client that knows this must not read the old value. A single-key read ignores
-        locks acquired after it arrived; otherwise each retry could hit a newer lock.
+        That transaction may already have committed in another partition. A client that has seen the
+        commit must not read the old value here.
+
+        A lock is ignored if it was acquired after `asked_at`, the Raft log timestamp (ms) at which
+        the read first arrived. Otherwise each retry of the read could be blocked by a newer lock.
         """
         writer = self._writers.get(key)
         return writer is None or self._since[writer] > asked_at
@@ -114,9 +115,10 @@ class LockTable:
         """Return whether no key in [`start`, `range_end`) has a write lock. Locks on keys that do
         not exist yet also count.
 
-        Unlike ``may_read``, this ignores no locks. Otherwise a reader could see the old value of a
-        locked key next to a key written after that transaction was acknowledged. Instead, writers
-        yield to a waiting range read (see ``lock_queue.py``).
+        Unlike in :meth:`may_read`, locks acquired after the read arrived count too. Otherwise the
+        result could combine the old value of a locked key with a write made after the lock's
+        transaction was acknowledged. To keep a range read from waiting forever, it gets priority
+        over new writers (see ``lock_queue.py``).
         """
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 

@@ -241,10 +241,13 @@ class KvMachine:
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
         """Apply the next log entry, and return one encoded Result for each command in it.
 
-        The outcome depends only on the rows, the entry and Config; it uses no clock or randomness.
-        Commands run in order and see earlier writes through the overlay. Events, session rows and
-        the meta row are written once at the end, as part of the turn's single engine write. Each
-        result is encoded once, and the same bytes go to the client and into the session row.
+        The outcome depends only on the stored data, `entry` and the server options, never on a
+        clock or randomness. The commands run in order, and each sees the writes of the earlier
+        ones.
+
+        Watch events, client sessions and the applied index are stored once, after the last command.
+        All changes go to a write buffer, which the caller flushes to the storage engine in one
+        write. Each result is encoded once, both for the client and for the session's cache.
         """
         assert entry.index == self._index + 1, "entries must be applied in order, exactly once"
         assert entry.stamp >= self._stamp, "log time must not decrease"

@@ -192,11 +192,11 @@ class Versions:
         return self._overlay.get(tombstone) is not None
 
     def begin_transaction(self) -> None:
-        """Start an undo log for changes to keys and leases. ``commit`` keeps the changes, and
-        ``roll_back`` undoes them.
+        """Start recording how to undo changes to keys and leases, because a Txn command may fail
+        partway.
 
-        A txn may be rejected partway, so the previous value of each row is saved. ``roll_back``
-        writes those values again, which leaves the state as if nothing had been written.
+        From now on, each write saves the previous value of its row. ``commit`` keeps the changes.
+        ``roll_back`` restores the saved values, as if nothing had been written.
         """
         assert self._undo is None, "a transaction is already open"
         assert not self._changed, "a transaction must start a new command"
@@ -362,15 +362,16 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> None:
-        """Save the previous version `old` of a key that is overwritten or deleted at `revision`. It
-        is stored in the key's history, so that reads at earlier revisions still find it.
+        """Save `old`, the version of a key that is overwritten or deleted at `revision`, for reads
+        at earlier revisions.
 
-        A key's history rows and current row together list every readable version exactly once. A
-        pointer refers either to an existing event row or to a compacted revision.
+        `escaped` is the key in its storage encoding, and `mod` is the revision that wrote `old`.
+        Every readable version has exactly one row: the key's current row or a history row.
 
-        A version at or below the compacted revision is written inline, because its event row may be
-        deleted. This depends only on the compacted revision and never on the cleanup's progress,
-        which differs between replicas.
+        The history row normally points to the stored watch event that holds the value. That event
+        exists until its revision is compacted. If `mod` is already compacted, the row holds a copy
+        of the value instead. This choice must not depend on whether the event was actually deleted
+        yet, because that differs between replicas.
         """
         self.superseded_bytes += len(old)
         if self.recent is not None:

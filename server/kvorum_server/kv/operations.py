@@ -233,10 +233,13 @@ class Operations:
         answer.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
-        """Delete the listed leases, with their keys, if their deadline has passed.
+        """Delete each lease listed in `expire`, with its keys, if its deadline has passed.
 
-        A lease may have been renewed since the leader proposed this. A lease whose keys exceed the
-        remaining budget waits for the next command, so that its keys are deleted together.
+        The deadline is checked again because the lease may have been renewed since the leader
+        proposed this command.
+
+        Stop at a lease that has more keys than the rest of `budget` allows. A later command handles
+        that lease, so that its keys are deleted together.
         """
         keys_max = budget.keys_left
         for identity in expire.leases:

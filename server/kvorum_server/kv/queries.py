@@ -107,15 +107,15 @@ class Queries:
                 )
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
-        """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing,
-        because that transaction may already have committed. `arm` is the kind of query, such as
-        "get".
+        """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
+        That transaction may already have committed.
 
-        The whole range is checked, because later pages are read at the same revision. Reads of past
-        revisions need no check.
+        `arm` is the kind of query, such as "get". A range read is checked in full, because its
+        later pages are read at the same revision. Reads of past revisions need no check.
 
-        The error carries the log time, which a retry sends back as ``asked_at``. A single-key read
-        then ignores newer locks, and writers yield to a range read.
+        The error includes `log_time`, which the client sends back as ``asked_at`` when it retries.
+        A retried single-key read ignores locks acquired after that time. A retried range read gets
+        priority over new writers.
         """
         try:
             if arm == "get" and not query.get.revision:

@@ -72,12 +72,13 @@ def check_request(submission: Submission, arm: str | None) -> None:
 
 
 def _name(request: RequestId, user: int) -> bytes:
-    """Return the key under which the result of a request is cached for retries. It consists of the
-    request id `request` and the sender's user id `user`. If `user` is 0 (no user), it is the
-    request id alone.
+    """Return the key under which the result of `request` is cached for retries.
 
-    A name that includes a user is longer than any plain id, so no id can be crafted to read another
-    user's result.
+    The key combines the request id with `user`, the sender's user id. If `user` is 0 (no user), the
+    key is the request id alone.
+
+    A key with a user id is longer than any request id. A client therefore cannot craft a request id
+    that matches another user's key.
     """
     return _stem(request) + encoded_owner(user) if user else request.id
 

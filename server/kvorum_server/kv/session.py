@@ -178,12 +178,14 @@ class SessionTable:
 
     def begin_entry(self, index: int, stamp: int) -> None:
         """Prepare to apply the log entry with the index `index` and the timestamp `stamp`, and
-        delete expired sessions.
+        delete a limited number of expired sessions.
 
-        A session expires after ``session_idle_ms`` of log time without use. It is rejected
-        immediately, and each entry deletes a bounded number of them. All replicas must agree, so
-        expiry depends only on the entry's stamp, and the in-memory state depends only on the rows.
-        That includes the order of deletion: by the last entry that used a session, then by id.
+        A session expires when it has been unused for ``session_idle_ms``. From then on, its
+        commands are rejected, even if the session is not deleted yet.
+
+        All replicas must delete the same sessions. Expiry therefore depends only on `stamp` and on
+        stored data. Sessions are deleted in the order of the last log entry that used them, and
+        then by id.
         """
         assert not self._touched, "the previous entry is not finished"
         self._index = index
@@ -283,13 +285,14 @@ class SessionTable:
         return self._stamp - session.last_stamp > self._idle_ms
 
     def _write(self, session: Session) -> None:
-        """Store the results that the current log entry added to `session` in a new storage row, and
-        delete the session's rows that hold only acknowledged results.
+        """Store the results that the current log entry added to `session` in a new storage row.
+        Delete older rows whose results the client has all acknowledged.
 
-        A session gets a row for every entry that uses it. The newest row is always kept, because it
-        records the last use. An older row is obsolete once all its sequences are acknowledged. Rows
-        are removed only from the two ends of the list, in constant time each. This leaves at most
-        two rows per sequence in the window.
+        A session gets one row for every log entry that uses it. The newest row is always kept,
+        because it records when the session was last used.
+
+        Only the oldest and the newest of the earlier rows are checked, so each deletion takes
+        constant time. The number of remaining rows is at most twice ``session_window``.
         """
         assert session.last_index < self._index, "one row per session and entry"
         results = session.results

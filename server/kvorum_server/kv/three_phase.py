@@ -37,15 +37,15 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """The state of an inquiry into the outcome of a three-phase transaction. This group has
-    pre-committed the transaction, and queries the other groups for whether it committed.
+    """Tracks this Raft group's attempt to find out whether a three-phase transaction has committed.
 
-    The inquiry starts when another participant (``group``) has no record of the transaction.
+    This group has pre-committed the transaction, but the participant ``group`` has no record of it.
+    That participant may have aborted the transaction, notified the others before they had prepared,
+    and then deleted its record.
 
-    That participant may have dropped the transaction, notified the others before they prepared, and
-    since deleted its record. This group therefore queries the remaining participants. If the
-    transaction committed, one of them keeps that outcome until this group has finished. If none has
-    it, the transaction was dropped.
+    This group therefore queries the remaining participants. If the transaction committed, one of
+    them keeps that outcome until this group has finished. If none has it, the transaction was
+    aborted.
     """
 
     group: GroupId
@@ -63,11 +63,12 @@ class InDoubt:
 
 
 class Phases:
-    """The unfinished three-phase transactions that are prepared in one group.
+    """Stores the state of the unfinished three-phase commit transactions that one Raft group has
+    prepared.
 
-    The group that concludes a transaction keeps the outcome until all others have finished (see
-    ``decisions.py``), like the primary in two-phase commit. The other groups need not keep it,
-    because the concluding group notifies every participant.
+    The group that decides to commit or abort a transaction notifies all other participants. It
+    keeps the outcome until they have finished (see ``decisions.py``), like the coordinator in
+    two-phase commit. The other participants therefore need not keep the outcome.
     """
 
     __slots__ = ("_group", "_in_doubt", "_overlay", "_patience_ms", "_phases", "_prefix", "_space")
@@ -176,10 +177,10 @@ class Phases:
         """Build the request that asks the Raft group `group` to pre-commit a transaction (phase two
         of three-phase commit). `phase` is the transaction's stored state.
 
-        In Skeen's protocol, a pre-committed participant commits after a timeout *without asking*.
-        With delayed messages, another participant may have aborted by then. Asking is affordable
-        here, because a participant is a replicated group and not a single machine. If that group
-        loses its quorum, the others wait for it.
+        In Skeen's original protocol, a pre-committed participant commits after a timeout without
+        contacting the others. That is unsafe if messages are delayed, because another participant
+        may have aborted. Here, it waits for the others' responses instead. They are replicated
+        groups, so the wait is long only if one of them has lost its quorum.
         """
         identity = phase.transaction
 

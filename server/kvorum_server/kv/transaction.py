@@ -134,12 +134,13 @@ class Transactions:
     # --- As a participant ---
 
     def prepare(self, prepare: Prepare, result: Result, budget: Budget) -> None:
-        """Validate and lock a transaction's keys in this group, and store its pending writes.
+        """Validate and lock a transaction's keys in this Raft group, and store its pending writes.
 
-        Raises CONFLICT, LOCKED or the error of an increment.
+        Raise Rejection if a key that was read has changed (CONFLICT), if a key is locked (LOCKED),
+        or if an increment fails.
 
-        A prepare requires a session. The session returns the stored result for a duplicate, so a
-        finished transaction is never prepared again.
+        The command must belong to a client session, which returns the cached result for a retry. A
+        retry therefore cannot prepare a finished transaction again.
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
@@ -184,12 +185,12 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate the reads in `part`, this Raft group's share of a transaction. Return its writes
-        as unconditional puts and deletes.
+        """Validate a transaction's reads, and return its writes as unconditional puts and deletes,
+        which cannot fail.
 
-        The returned operations can no longer fail.
-
-        Raises LOCKED if the part must yield to a waiting request or to an expired lease.
+        `part` holds the transaction's reads and writes in this Raft group. Raise a LOCKED error if
+        an earlier request is waiting for the same keys, or if the transaction reads a key whose
+        lease has expired.
         """
         if self.must_yield:
             raise yielded()
@@ -288,14 +289,15 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commit or abort a transaction in the Raft group that decides its outcome. A rejected
-        commit leaves it permanently aborted.
+        """Commit or abort a transaction in the Raft group that decides its outcome. If the commit
+        is rejected, the transaction is permanently aborted.
 
-        At this point all of its reads are still valid, because they are locked or validated here.
+        At the commit, all of the transaction's reads are still valid. Other groups have locked
+        their keys, and this method validates the reads in this group.
 
-        No entry stamped after ``not_after`` commits the transaction. If it has no record by then,
-        it is aborted, and no late message can change that. After the retention period, a missing
-        record proves nothing, so the outcome is reported as unknown.
+        A transaction that is undecided at its deadline (``not_after``) is aborted, and a late
+        command cannot change that. Stored outcomes are deleted after a retention period. A command
+        that arrives even later gets an error that reports an unknown outcome.
         """
         identity = decide.transaction
         self._check_primary(identity)
@@ -384,11 +386,13 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Return the outcome of a transaction for which no decision is stored: PENDING until its
-        deadline, then ABORTED, and FORGOTTEN once outcomes of that age are no longer kept.
+        """Return the outcome of a transaction for which no decision is stored.
 
-        A transaction whose deadline exceeds ``transaction_ms_max`` is aborted at the first query.
-        The abort is recorded, so that a later decision cannot commit it.
+        The outcome is PENDING until the transaction's deadline, and ABORTED afterwards. It is
+        FORGOTTEN once a stored decision would have been deleted.
+
+        If the deadline is more than ``transaction_ms_max`` in the future, abort the transaction
+        now. That abort is stored, so that a later command cannot commit the transaction.
         """
         if self._deadline_is_too_far(identity):
             self._decisions.record(identity, ABORTED, self.stamp, ())
@@ -450,10 +454,12 @@ class Transactions:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests that the leader should send to complete unfinished transactions.
+        """Yield the requests that this group's leader should send to other Raft groups to complete
+        unfinished transactions.
 
-        The client is not needed after the decision. The primary's leader notifies participants
-        until all have finished, and their leaders query the primary when their locks get old.
+        These requests let a transaction finish without its client. The group that decided the
+        outcome notifies the other participants until all have applied it. A participant that has
+        held its locks for ``transaction_patience_ms`` also queries that group for the outcome.
         """
         yield from self._decisions.deferred_requests(in_flight)
         patience_ms = self._config.transaction_patience_ms

@@ -96,8 +96,9 @@ class TxnExecution:
     def _run_one(self, operation: Operation, result: Result) -> None:
         """Run one operation of a Txn command. The operation must not be a nested Txn.
 
-        Only single keys can be read at a past revision. A sliced query can read such a range
-        instead, with the same result, because past revisions are immutable.
+        A read at a past revision is limited to a single key. To read a range at a past revision, a
+        client can send a separate query. The result is the same, because past revisions never
+        change.
         """
         operations, budget = self._operations, self._budget
         match operation.WhichOneof("operation"):
@@ -137,9 +138,9 @@ class TxnExecution:
     def _check_put(self, key: bytes) -> None:
         """Raise Rejection if an earlier operation of this Txn command has already changed `key`.
 
-        Keys that the command names are checked before it enters the log. Two kinds of keys are
-        known only now: those deleted by a lease revocation, and those created by a put that appends
-        the revision to its key. Every put after such an operation is therefore checked here.
+        Most duplicate writes are rejected before the command enters the log. That check cannot know
+        the keys that a lease revocation deletes, or the key of a put that appends the revision to
+        it. This method therefore checks only the writes that follow one of these two operations.
         """
         if self._has_unnamed_keys:
             self._operations.check_written(key)

@@ -267,16 +267,16 @@ class GroupWatches:
 
     def advance(self, changes: Changes, effort: int) -> int:
         """Queue the events from the history `changes` that the watches have not received yet.
-        `effort` is the amount of work allowed, and each event that is read or queued reduces it.
-        Return the amount that is left.
+        Collect them with ``take_queued``.
 
-        Collect the events with ``take_queued``. A watch group can stop between any two events and
-        continue in the next turn.
+        `effort` is the amount of work allowed. Each event that is read or queued uses some of it.
+        Return the amount that is left. If none is left, the next call continues with the next
+        event.
 
-        Half of the effort goes to the watch groups that are furthest ahead, so that current watches
-        never wait for a long catch-up. The other half goes to those furthest behind, which merge
-        with the groups that they reach. Ten thousand watches that resume at different positions
-        therefore read the history only once.
+        Watches at the same position in the history advance together. Half of `effort` goes to the
+        watches that are furthest ahead, so that a slow catch-up never delays them. The other half
+        goes to those furthest behind, which merge with the watches that they reach. Ten thousand
+        watches that resume at different positions therefore read the history only once.
         """
         for foremost, reserve in ((True, effort - effort // 2), (False, 0)):
             while effort > reserve:
@@ -288,11 +288,12 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Read the event history `changes`, and queue the events that the watches in `watch_group`
-        have not received yet.
+        """Queue the events from the history `changes` that the watches in `watch_group` have not
+        received yet.
 
-        `effort` is a work allowance that decreases with each event read or queued. Stop when it has
-        dropped to `reserve`, and return the remaining allowance.
+        `effort` is the amount of work allowed, and each event that is read or queued reduces it.
+        Stop when `effort` has dropped to `reserve` or no events are left. Return the remaining
+        `effort`.
         """
         self._remove(watch_group)
         position = changes.next_position
@@ -342,8 +343,8 @@ class GroupWatches:
         """Raise AssertionError if the sets of watches, one per position in the event history, are
         inconsistent.
 
-        Watch groups are non-empty and have distinct positions. A watch is either in one watch group
-        or *parked*.
+        No set may be empty, and no two sets may have the same position. Every watch must be in
+        exactly one set, unless it is paused.
         """
         assert self._positions == sorted(self._watch_groups), (
             "the positions differ from the watch groups"

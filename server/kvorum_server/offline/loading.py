@@ -201,10 +201,12 @@ class BackupLoader:
         """Write each restored partition's starting log index, revision and leases to `engine`. Call
         this after all key-value items of the backup have been loaded.
 
-        If the number of partitions changes, a new group gets items from several old groups. No
-        revision, index, term or log time may repeat, so all new groups start beyond the maximum of
-        the old ones. Lease ids of different groups may collide, so leases get new ids, and only
-        leases with keys are kept. Their holders must request new leases.
+        If the number of partitions changes, a new partition gets items from several old ones. Its
+        revision, log index, term and timestamp must not go backwards, so they are based on the
+        highest values of all old partitions.
+
+        In that case, leases also get new ids, because the ids of different partitions may collide.
+        Leases without keys are dropped, and clients must request new leases.
         """
         farthest = BackupGroup(
             revision=max(saved.revision for saved in self._saved.values()),

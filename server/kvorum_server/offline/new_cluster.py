@@ -356,12 +356,12 @@ def recovery(
     """Return the write-ahead log records that make the surviving node the only member of a new
     cluster, after the old cluster has permanently lost its quorum.
 
-    They are a new bootstrap record and two entries for each group.
+    The records store the new cluster id, and append two entries to the log of each Raft group:
 
-    The first entry is a configuration with one voter, and the second is a command. The catalog's
-    command removes the other members and raises the cluster to the newest feature level that this
-    release supports. Every configuration has that command's index as its version, so that no leader
-    acts on an older catalog. A partition's command skips to `revision`.
+    1. A configuration in which the survivor is the only voter. Its version is the index of the
+       second entry in the catalog (the metadata group), so that no leader acts on older metadata.
+    2. A command. In the catalog, it removes the other members and raises the feature level to the
+       newest one that this release supports. In a partition, it raises the revision to `revision`.
 
     `revision` is normally the Unix time in microseconds. The revisions on the lost nodes are
     unknown, but no partition sustains a million writes per second for its whole life. New revisions
@@ -401,13 +401,13 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
     """Return a copy of `old`, the record of a cluster's initial members and settings, with a new
     cluster id.
 
-    The lost members stay in the record. The catalog starts from it, and a replica that replays the
-    log must reach the same catalog as a replica that has the rows.
+    The lost members stay in the record, because the cluster's metadata is built from it. A replica
+    that replays the whole log must reach the same metadata as one that has it stored.
 
-    With the old id, a lost majority that came back would elect its own leader, and two clusters
-    would be indistinguishable. The new id makes this node reject the old cluster's peers and
-    clients, so old nodes can rejoin only with empty directories. The id is written atomically with
-    the new configurations.
+    The id must change because the lost nodes could return and elect their own leader. The two
+    clusters would then be indistinguishable. With the new id, this node rejects the old cluster's
+    peers and clients, and old nodes can rejoin only with empty data directories. The id is written
+    atomically with the groups' new configurations.
     """
     assert cluster_id != old.cluster_id, "the new cluster needs a different id"
     bootstrap = Bootstrap()
@@ -418,12 +418,14 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 
 
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
-    """Return a configuration log entry that makes `replica` the only voter of its group.
+    """Return a configuration log entry that makes `replica` the only voter of its Raft group.
 
-    Its term is higher than any the replica has seen. It follows the whole log, so it also commits
-    the uncommitted entries, which may have been acknowledged. `version` may be lower than the
-    previous one: versions are catalog log indexes, and the survivor's catalog may be behind that of
-    the group's last leader.
+    The entry has a higher term than any that the replica has seen, and goes at the end of its log.
+    Committing it also commits all earlier entries, which the old cluster may have acknowledged.
+
+    `version` is a log index of the catalog (the metadata group). It may be lower than the version
+    of the previous configuration, because this node's catalog may be behind the one that the
+    group's last leader used.
     """
     end, before = _end_of(replica), newest_configuration(replica)
     configuration = Configuration(

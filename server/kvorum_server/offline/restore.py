@@ -146,9 +146,11 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _token_warning(revision_min: int) -> str:
-    """Return a warning that describes when a restored cluster reuses fencing tokens.
+    """Return a warning that restoring the same backup twice can reuse fencing tokens, and how to
+    avoid that.
 
-    A restore cannot detect earlier restores of the same file, so it always warns.
+    The warning is always shown, because a restore cannot detect earlier restores of the same file.
+    `revision_min` is the value of ``--revision-min``, or 0 if that option was not given.
     """
     if revision_min:
         return (
@@ -275,12 +277,14 @@ def _sync_directory(path: Path) -> None:
 def _write_log(
     path: Path, identity: int, bootstrap: Bootstrap, groups: dict[GroupId, RestoredGroup]
 ) -> None:
-    """Create the write-ahead log of a restored node in `path`. The log records the cluster's
-    initial members and settings (`bootstrap`) and the node's replicas. The restored data of each
-    replica is recorded as an installed snapshot.
+    """Create the write-ahead log of a restored node in `path`.
 
-    Each snapshot is at an index that the old cluster never reached (see ``kv/group_view.py``). The
-    catalog has no rows; as in any new cluster, it builds them from the bootstrap record.
+    The log records the cluster's initial members and settings (`bootstrap`) and the node's
+    replicas. The restored data of each partition is recorded as an installed snapshot, at a log
+    index that the old cluster never reached (see ``kv/group_view.py``).
+
+    The catalog (the metadata group) gets no snapshot. As in any new cluster, its data is built from
+    `bootstrap`.
     """
     records: list[Record] = [BootstrapRecord(bootstrap.SerializeToString(deterministic=True))]
     for group, restored in groups.items():

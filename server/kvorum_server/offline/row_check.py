@@ -97,17 +97,19 @@ class RowCheck:
     """Verifies the key-value pairs (rows) that one replica has in the storage engine. Afterwards,
     ``counts`` has the row count of each table.
 
-    - The meta row refers to an entry in the log that is not older than the durable checkpoint.
-    - A current row and the event that wrote it have the same bytes. A key's revisions are in order
-      and none is in the future.
-    - A large value that is stored separately and its current row refer to each other.
-    - Every event above the compacted revision is the current version of its key or has a history
-      row.
-    - A history row that is still readable points to its data.
-    - A session row belongs to an applied entry.
+    It checks these conditions:
+
+    - The last applied entry is in the Raft log, and is not older than the last recorded flush.
+    - A key's current version has the same bytes as the watch event that wrote it.
+    - A key's revisions are in order, and none is higher than the replica's revision.
+    - A large value that is stored separately and its key's current version refer to each other.
+    - Every watch event above the compacted revision matches a current or past version of its key.
+    - The value of every readable past version exists.
+    - Every row of a client session was written by an applied log entry.
     - A key and its lease refer to each other.
-    - Transaction and request id rows parse and are not from the future.
-    - Catalog rows parse.
+    - Transactions and cached request results can be parsed, and are not newer than the last applied
+      entry.
+    - The cluster's metadata can be parsed.
 
     Compacted rows that have not been deleted yet are ignored.
     """
@@ -181,8 +183,9 @@ class RowCheck:
     def _search_events(self) -> None:
         """Report as corruption each stored version of a key for which no watch event is stored.
 
-        Going from an event to its rows takes two point reads, but the reverse direction takes a
-        search. It therefore runs only if the counts do not match.
+        Finding the event of a version requires a search, whereas finding the version of an event
+        takes only two point reads. This slow check therefore runs only if the numbers of versions
+        and events differ.
         """
         for table, check in (
             (Table.CURRENT, self._event_of_current),

@@ -101,11 +101,11 @@ def _bar(what: str, done: int, count: int) -> None:
 
 
 def verify(data: Path, progress: Progress) -> DirectoryReport:
-    """Check a whole data directory and return the report.
+    """Check the data directory `data` for corruption, and return a report.
 
-    The log is checked first, because it defines the replicas, their spaces and the index that each
-    state must have reached. If the log is corrupt, the rows are still read to verify their
-    checksums.
+    The write-ahead log is checked first. It lists the replicas, their storage key prefixes, and the
+    log index that each replica's data must have reached. If the log is corrupt, the stored data is
+    still read to verify its checksums.
 
     Raise ConfigError if `data` is not a data directory, DirectoryInUse if a node is running on it,
     or NewerFormat if this program is too old for it.

@@ -23,15 +23,16 @@ Present: TypeAlias = Callable[[], Gaps | None]
 class Cursor:
     """Holds the RocksDB iterators of a scan, so that the engine can free them at any time.
 
-    ``bound`` is their upper bound, which stops them from reading the tombstones after the range.
-    RocksDB keeps only a pointer to its bytes and the binding does not keep them alive, so the
-    cursor does. ``moves`` counts seeks, so that a scan can detect that another scan moved a shared
-    cursor. Using a released cursor is a bug and raises AttributeError.
+    There are two iterators, which see the same data. ``limited`` stops after TOMBSTONES_MAX
+    consecutive deleted keys (tombstones). If that range of deleted keys is already known (see
+    ``gaps.py``), the scan jumps over it. Otherwise ``iterator``, which has no such limit, finds the
+    end of the range, and the range is recorded for later scans.
 
-    Both iterators see the same state. ``limited`` stops after TOMBSTONES_MAX consecutive
-    tombstones. The scan then skips the run if it is a known gap (``gaps.py``). Otherwise
-    ``iterator``, which has no such limit, finds its end, and the gap is recorded so that later
-    scans can skip it.
+    ``bound`` is the upper bound of both iterators. It keeps them from reading tombstones beyond the
+    scanned range. RocksDB holds only a pointer to these bytes, so the cursor keeps them alive.
+
+    ``moves`` counts seeks, so that a scan can detect that another scan has moved a shared cursor.
+    Using a released cursor is a bug and raises AttributeError.
     """
 
     __slots__ = ("__weakref__", "_fail", "bound", "iterator", "limited", "moves")
@@ -80,10 +81,11 @@ class Cursor:
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
 
-    The argument `present` is a callback that returns the key ranges known to be deleted, or None.
-    The scan skips these ranges to avoid reading tombstones.
+    The callback `present` returns the key ranges that are known to be deleted, or None. The scan
+    jumps over these ranges instead of reading their tombstones.
 
-    The generator keeps no iterator in a local variable, so that the engine can release them.
+    RocksDB's iterators are accessed only through `cursor`, never through a local variable. The
+    engine can therefore free them while this generator is suspended.
     """
     while True:
         gaps = present()
@@ -143,8 +145,9 @@ def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
     """Return an exclusive upper bound for the keys stored in [start, end): the largest such key
     with a zero byte appended. Return `start` if the range has no keys.
 
-    The binding's lower bound does not work, so a reverse seek in an empty range would read all
-    tombstones before it. A forward seek therefore checks first that the range has a row.
+    A forward seek first checks that the range has a key. Lower bounds on iterators do not work in
+    rocksdict, the Python binding of RocksDB. A reverse seek in an empty range would therefore read
+    all tombstones before that range.
     """
     cursor.iterator.seek(start)
     cursor.check()

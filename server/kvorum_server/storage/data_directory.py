@@ -149,8 +149,9 @@ def _make_private(data: Path) -> None:
 def _check_log_exists(data: Path) -> None:
     """Raise IncompleteDirectory if the data directory has RocksDB files but no write-ahead log.
 
-    The log is created before the state and quarantined after it. A state without a log therefore
-    means that the log's disk is not mounted, not that the directory is new.
+    A node creates the log before the RocksDB files. After corruption, it moves the log away last.
+    RocksDB files without a log therefore mean that the log's disk is not mounted, not that the
+    directory is new.
     """
     log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
@@ -287,12 +288,14 @@ def _open_wal(
 
 
 def must_join(data: Path, recovered: Recovered) -> bool:
-    """Return whether this node must join a running cluster instead of bootstrapping a new one. That
-    is the case if its corrupt write-ahead log was moved aside and it has not rejoined since.
+    """Return whether this node must join a running cluster instead of bootstrapping a new one.
 
-    Otherwise three nodes corrupted at the same time would bootstrap an empty cluster in place of
-    their own. The quarantine directory is the only record of the loss, so it must not be removed
-    until the node has rejoined.
+    That is the case if its corrupt write-ahead log was moved to a quarantine directory and the node
+    has not rejoined since. Without this rule, nodes whose logs are all corrupted at the same time
+    would bootstrap an empty cluster.
+
+    The quarantine directory is the only evidence of the lost log. It must not be removed until the
+    node has rejoined.
     """
     return recovered.bootstrap is None and bool(quarantines(data))
 
@@ -310,9 +313,11 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     """Move the corrupt write-ahead log and the RocksDB files into a quarantine directory, and
     return that directory. Raise OSError if a file cannot be written or moved.
 
-    The log must be closed, but its lock may be held. The log moves last. After a crash, the next
-    start finds the same corruption and resumes with the newest quarantine, which has no log yet. A
-    crash therefore never leaves a state without its log, or a new log with an old state.
+    The log must be closed, but the caller may still hold its file lock.
+
+    The log is moved last. If a crash interrupts the move, the next start finds the same corrupt log
+    and completes the move into the same directory. A crash therefore never leaves the old RocksDB
+    files in use without their log, or with a new log.
     """
     target = _place(data)
     target.mkdir(exist_ok=True)
@@ -372,8 +377,9 @@ def quarantine_state(data: Path, damage: StorageError) -> Path:
     """Move the files of the closed, corrupt RocksDB database into a quarantine directory, and
     return that directory. Raise OSError if a file cannot be written or moved.
 
-    If the state is a mount point, its files move into a subdirectory instead. The node keeps its
-    identity and gets a new state from its peers (``node/state_opening.py``).
+    The database's directory is normally renamed. If it is a mount point, the files move into a
+    subdirectory of it instead. The node keeps its id, and gets new data from its peers (see
+    ``node/state_opening.py``).
     """
     mark_state_corrupt(data, damage)
     state = data / STATE_DIRECTORY

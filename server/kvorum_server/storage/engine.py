@@ -81,11 +81,14 @@ class EngineSnapshot(Protocol):
 
 class Engine(Protocol):
     """The interface of a storage engine: a sorted map from byte keys to byte values. Each key-value
-    pair is called a row. All methods except ``flush`` run in the node's main thread.
+    pair is called a row.
 
-    A failed read or write raises :class:`~.errors.EngineDamage`, which stops the process. A reader
-    that spans several turns holds a scan, or a snapshot if it needs several scans. Both are
-    isolated from later writes and keep old rows alive, so they must be released after use.
+    All methods except ``flush`` run in the node's main thread. A failed read or write raises
+    :class:`~.errors.EngineDamage`, which stops the process.
+
+    Scans and snapshots do not see later writes, so a long read can pause while the node does other
+    work. Use a snapshot if several scans must see the same data. Release both after use, because
+    they keep the engine from freeing old rows.
     """
 
     def get(self, key: bytes) -> bytes | None:

@@ -225,10 +225,11 @@ class ReadOnlyDisk:
 
 
 def make_durably(path: Path) -> None:
-    """Create the directory `path` and its missing parents, and sync each new name to disk. Raise
-    OSError if a directory cannot be created or synced.
+    """Create the directory `path` and its missing parents durably. Raise OSError if a directory
+    cannot be created or synced.
 
-    Otherwise a power failure could lose the directory together with the files synced in it.
+    The parent of each new directory is synced to disk. Without that, a power failure could lose the
+    new directory, including files in it that were synced.
     """
     if path.is_dir():
         return

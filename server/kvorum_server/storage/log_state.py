@@ -39,13 +39,14 @@ _REPLICA_STATE = struct.Struct("<IQQQQQQQQ")
 
 @dataclass(slots=True)
 class ReplicaState:
-    """The metadata of one replica in the write-ahead log. It includes the term, the vote, the range
-    of log indexes, and the index up to which the state machine's data is on disk.
+    """The metadata of one replica in the write-ahead log, such as its term and vote.
 
-    The replica's entries are ``start_index`` + 1 to ``last_index``.
+    The replica's Raft log holds the entries from ``start_index + 1`` to ``last_index``. ``skipped``
+    lists the entries that an operator has marked to be applied as no-ops, as a mapping from index
+    to checksum.
 
-    ``skipped`` maps the index of each entry to apply as a no-op to its checksum. If ``state_lost``
-    is set, the rows in ``space`` are unusable regardless of ``checkpoint_index``.
+    The replica's state machine data is stored under the key prefix number ``space``, and is on disk
+    up to the log index ``checkpoint_index``. If ``state_lost`` is true, that data is unusable.
     """
 
     replica: ReplicaId
@@ -94,12 +95,14 @@ class LogState:
     """The metadata that results from replaying the write-ahead log: the node's identity and a
     ``ReplicaState`` for each of its replicas.
 
-    ``retired`` has the highest removed replica id of each group.
+    ``retired`` maps each group to the highest replica id that this node has removed.
 
-    An open log applies each record that it appends, so it knows how the next segment must start.
-    Recovery applies the same records in the same order and reaches the same state. Both call
-    ``contradiction`` first: an inconsistent record fails an assertion when it is written and is
-    reported as corruption when it is read.
+    A running node updates this object with each record that it appends, and writes it at the start
+    of each new log segment. Recovery applies the same records in the same order, and reaches the
+    same state.
+
+    Every record is first checked with :meth:`contradiction`. An inconsistent record fails an
+    assertion when it is written, and is reported as corruption when it is read.
 
     >>> state = LogState(identity=7, boot=1)
     >>> state.contradiction(NodeIdentity(7, 3))
@@ -217,9 +220,10 @@ class LogState:
         """Return the write-ahead log records that append `entries` of `group` a second time, so
         that the old segments that hold these entries can be deleted.
 
-        Entries covered by a checkpoint may not be overwritten. If the log starts before the
-        checkpoint, the records mark the state as lost, rewrite the entries, and restore the
-        checkpoint, all in one write.
+        The log does not allow overwriting entries up to the replica's ``checkpoint_index``. If
+        `entries` includes such entries, additional records reset that index first, by marking the
+        replica's data as lost and rebuilt. Another record restores the index afterwards. All
+        records must be appended in one atomic write.
         """
         held = self.replicas[group]
         place = group, held.replica

@@ -45,12 +45,15 @@ def has_whole_log(replica: RecoveredReplica) -> bool:
 
 
 def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica, list[Record]]:
-    """Prepare `replica` to rebuild its lost state machine data. The replica's log must be intact.
-    The argument `space` is the number of a new storage key prefix for the rebuilt data.
+    """Prepare `replica` to rebuild its lost state machine data. Return the updated replica and the
+    records to append to the write-ahead log.
 
-    Return the reset replica and the records to append to the write-ahead log.
+    The replica's Raft log must be intact. `space` is the number of a new storage key prefix for the
+    rebuilt data.
 
-    The checkpoint no longer guarantees any rows, but the entries that it covered are committed.
+    If the log was never compacted, the data is rebuilt by replaying it. Otherwise the replica needs
+    a snapshot. Its commit index is then raised to at least ``checkpoint_index``, because the lost
+    data included the entries up to there, so they are committed.
     """
     records: list[Record] = [StateLost(replica.group, replica.replica)]
     if has_whole_log(replica):

@@ -48,10 +48,14 @@ _UNREADABLE = "data that was synced to disk is corrupt or missing"
 class RecoveredReplica:
     """The metadata and log entries of one replica, as read from the write-ahead log at startup.
 
-    ``log_start`` is the (index, term) of the entry before the first one in ``entries``, which are
-    contiguous. ``configuration`` was in effect at that entry. The state in ``space`` has reached at
-    least ``checkpoint_index``. ``skipped`` maps the index of each entry to apply as a no-op to its
-    checksum.
+    ``entries`` has no gaps. ``log_start`` is the (index, term) of the entry just before them, and
+    ``configuration`` is the group's membership at that entry.
+
+    The replica's state machine data is stored under the key prefix number ``space``. It includes at
+    least the entries up to ``checkpoint_index``.
+
+    ``skipped`` lists the entries that an operator has marked to be applied as no-ops, as a mapping
+    from index to checksum.
     """
 
     group: GroupId
@@ -69,13 +73,14 @@ class RecoveredReplica:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What a node reads from its write-ahead log at startup.
+    """The data that a node reads from its write-ahead log at startup.
 
-    ``fresh`` means that the directory was empty.
+    ``fresh`` is true if the log directory was empty. ``retired`` maps each group to the highest
+    replica id that this node has removed. ``torn_bytes`` is the size of the unacknowledged writes
+    that were truncated from the end of the log.
 
-    ``retired`` has the highest removed replica id of each group. ``torn_bytes`` is the size of the
-    unacknowledged writes truncated from the tail. ``end`` is the end of the log when it was opened.
-    Startup appends more, so only this position can identify an old copy of the directory.
+    ``end`` is the position at which the log ended before startup appended to it. Peers use that
+    position to detect that the node was started from an old copy of its data directory.
     """
 
     identity: NodeId
@@ -142,26 +147,26 @@ class FoundLog:
 
 @dataclass(slots=True)
 class LogReader:
-    """A read-only pass over all segments of the write-ahead log, which detects corruption.
+    """Reads all segments of the write-ahead log and detects corruption, without changing any file.
 
-    ``on_record`` is called before each record is applied, with its file and the offset of its
-    write. ``end`` is the end of the chain of intact writes. ``suspect`` is the (file, offset,
-    reason) to report if the chain turns out to have ended too early.
+    The reader follows the writes from the oldest segment on. It stops at zeros, at a bad checksum,
+    or at a segment that lacks its initial records or does not continue the previous one. ``end`` is
+    the position at which it stopped.
 
-    The pass follows the writes from the oldest segment until the chain breaks: at zeros, at a bad
-    checksum, or at a segment that has no start or does not continue its predecessor. After the
-    break it reads only claims: each write starts with the position up to which the log had been
-    synced. Let *claim* be the newest readable claim anywhere in the log.
+    Every write starts with a *claim*: the position up to which the log had been synced. The reader
+    also searches the data after ``end`` for claims, and compares the newest claim with ``end``:
 
-    - claim <= break: nothing at or after the break was acknowledged. This is a *torn tail*, which
-      is truncated.
-    - claim > break, or a segment is missing (for the newest, see ``extent.py``): durable data is
-      lost. The pass changes nothing and raises WalDamage with the file and offset. A replica that
-      has lost a vote or an entry must not keep its identity, so the node rejoins as a new, empty
-      node.
+    - If the claim is not beyond ``end``, nothing after ``end`` was acknowledged. That data is an
+      interrupted write (a *torn tail*), and is truncated later.
+    - If the claim is beyond ``end``, or a segment is missing, durable data is lost. The reader
+      raises WalDamage with the file and offset. The node may have lost a vote or an entry, so it
+      must rejoin as a new, empty node. ``extent.py`` detects that the newest segment is missing.
 
-    The log may move to the next segment between two syncs, and a crash may keep the new segment but
-    lose the end of the previous one. Each segment therefore records where its predecessor ended.
+    Each segment records where the previous one ended. The log may switch segments between two
+    syncs, so a crash can keep the new segment but lose the end of the previous one.
+
+    The callback ``on_record`` gets each record before it is applied, with its file and the offset
+    of its write. ``suspect`` is the (file, offset, reason) to report if durable data is lost.
     """
 
     state: LogState = field(default_factory=lambda: LogState(0, 0))
@@ -408,18 +413,16 @@ def _is_blank(found: SegmentFile, segment_bytes: int) -> bool:
 
 
 def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
-    """Repair one write-ahead log file after a crash: overwrite any partial write with zeros, and
-    sync the file. Return the size of the partial write in bytes.
+    """Repair the write-ahead log file `found` after a crash: overwrite any partial write with
+    zeros, and sync the file. Return the size of the partial write in bytes.
 
-    The argument `found` is the file, and `end` is the position at which the intact log ends.
+    `end` is the position at which the intact log ends. Before the log is used, all data after `end`
+    must be erased, including later files. Otherwise an old write that survived there could later
+    appear to follow a new write.
 
-    The tail is zeroed and synced, and later segments are removed, before the log is used. Otherwise
-    an old intact write further on could later appear to follow a new write.
-
-    `claim` is the last position known to be synced. Intact writes after it are kept, as if the
-    crash had happened slightly later. They may exist only in the page cache, because the process
-    died before or during its sync. They are therefore rewritten and synced, so that the next start
-    finds the same log.
+    `claim` is the last position that is known to be synced. Intact writes between `claim` and `end`
+    are kept, but they may exist only in the page cache. They are written again and synced, so that
+    the next start finds the same log.
     """
     if found.number < claim.segment:
         return 0

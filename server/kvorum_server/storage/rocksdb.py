@@ -97,15 +97,17 @@ class RocksEngine:
     """The storage engine that keeps key-value pairs on disk in RocksDB. The constructor opens or
     creates the database directory. If `read_only` is true, the directory is not modified.
 
-    All calls of the binding (rocksdict 0.3.29) except ``flush``, ``compact_range`` and ``close``
-    hold the GIL. RocksDB handles a backlog by stalling writes, which would block the event loop.
-    Its stall triggers are therefore disabled, and the backlog is reported as ``pressure``.
+    The Python binding (rocksdict 0.3.29) holds the GIL in all calls except ``flush``,
+    ``compact_range`` and ``close``. RocksDB normally stalls writes when its background work falls
+    behind, which would block the event loop. These stalls are disabled, and the backlog is reported
+    as ``pressure`` in the engine's statistics instead.
 
-    Iterators keep a database open after ``close``. Each is therefore owned by a cursor that the
-    engine can release, even while a caller holds the scan or snapshot.
+    An open iterator would keep the database open after ``close``. Every iterator therefore belongs
+    to a ``Cursor``, which the engine can release even while a caller holds the scan or snapshot.
 
-    The reserved space holds only the format number. The engine attempts no repair: corruption
-    raises EngineDamage, the process stops, and the data comes from peers.
+    The key prefix ``RESERVED_SPACE`` holds only the storage format version. The engine does not
+    repair corruption. It raises EngineDamage, the process stops, and the node later gets new data
+    from its peers.
 
     Raises:
         DirectoryInUse: Another process has the directory open.
@@ -250,13 +252,13 @@ class RocksEngine:
         return DataSize(file_bytes, self._memory_bytes())
 
     def usable_bytes(self, free_bytes: int) -> int:
-        """Return how many of `free_bytes` new rows may use, after reserving compaction space.
+        """Return how many of the disk's `free_bytes` are available for new data, after reserving
+        space for RocksDB's compactions. Also adjust the compaction settings to the free space.
 
-        Also adjust RocksDB's compaction settings to the free space.
-
-        RocksDB fails permanently if a flush or compaction runs out of space. Compactions therefore
-        run only while the largest possible one fits; otherwise memtables grow instead of being
-        flushed. Near the reserve, compactions run eagerly, so that deletions free space promptly.
+        RocksDB fails permanently if a flush or compaction runs out of space. If the largest
+        possible compaction does not fit, compactions are disabled and memtables grow instead of
+        being flushed. If less than twice ``disk_reserve_bytes`` is available, compactions start
+        earlier, so that deletions free space promptly.
         """
         left = free_bytes - self._manual_compaction.reserved_bytes
         if free_bytes < PLENTY_BYTES:
@@ -384,10 +386,12 @@ class RocksEngine:
 class RocksSnapshot:
     """A point-in-time view of a :class:`RocksEngine`.
 
-    The binding's snapshots are correct for point reads, but their iterators see the newest rows. A
-    plain iterator does keep the state at its creation. This snapshot therefore reads from the
-    engine until the next write. Just before that write it gets one cursor, which serves all later
-    reads and seeks again when scans interleave.
+    It does not use the snapshots of rocksdict, the Python binding of RocksDB. Those are correct for
+    point reads, but their iterators see later writes. An ordinary iterator does not see them.
+
+    This view therefore reads directly from the engine until the next write. Just before that write,
+    the engine gives it a cursor with ordinary iterators. All later reads share that cursor, so a
+    scan seeks back to its position if another read has moved the cursor.
     """
 
     __slots__ = ("__weakref__", "_closed", "_cursor", "_engine", "_unpinned")

@@ -52,24 +52,25 @@ class WriteAheadLog:
 
         prefix | write | write | ... | write | zeros
 
-    The *prefix* has the format, the segment number and the size. A newer format is rejected with an
-    error. The prefix is durable before the file gets its name, so a file without it, or shorter
-    than its stated size, is corrupt, even if it is a spare.
+    The *prefix* is a header with the format version, the segment number and the file size. A newer
+    format is rejected with an error. The prefix is synced before the file gets its name. A file
+    that lacks it, or is shorter than the stated size, is therefore corrupt, even if it is still
+    unused.
 
-    A *write* is the result of one ``append``: a claim, then one checksummed frame per record.
+    A *write* is the result of one ``append``: a claim, then the records, each with a checksum.
     Recovery accepts all of its records or none. A write never spans segments. If it does not fit,
     it starts the next segment, which is made larger than usual if necessary.
 
-    The *claim* is the position up to which the log was durable when the write was made. It costs 48
+    A *claim* is the position up to which the log was durable when the write was made. It costs 48
     bytes, and lets recovery determine whether unreadable data may have been acknowledged.
 
-    The first write of a segment repeats the whole *live state* (the node's identity, the removed
-    replicas, and each replica's space, hard state, log bounds and checkpoint) and records where the
-    previous segment ended. A segment therefore needs only entries from its predecessors.
+    The first write of a segment records where the previous segment ended. It also repeats all
+    current metadata: the node's identity, the removed replicas, and each replica's
+    ``ReplicaState``. Older segments are therefore needed only for their Raft log entries.
 
-    ``append`` and ``claim`` run in the thread that runs the turns, and ``sync`` runs in a worker.
-    The caller must ensure that they never overlap, which an assertion checks. Properties may be
-    read at any time.
+    ``append`` and ``claim`` run in the node's main thread, and ``sync`` runs in a background
+    thread. The caller must ensure that these calls never overlap, which an assertion checks.
+    Properties may be read at any time.
     """
 
     __slots__ = (
@@ -208,19 +209,17 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a marker to the write-ahead log that records how far the log has been synced.
+        """Append a marker that records how far the write-ahead log has been synced.
 
-        The marker is the header of an append that has no records. It is called a claim.
+        Every write starts with such a marker, which is called a claim. This method appends one
+        without records. Recovery treats an unreadable write as interrupted, and truncates it,
+        unless a later claim shows that it was synced.
 
-        Without it, recovery could not distinguish corruption of the last write before an idle
-        period from an interrupted write.
+        Corruption of the very last write therefore goes undetected, and is outside the fault model.
+        Calling this method when the log is idle keeps that risk brief.
 
-        Do nothing if the newest claim already covers all records, if they are not durable yet, or
-        if the claim would need a segment that does not exist.
-
-        A bit flip in the very last write of a log is indistinguishable from a torn write, and that
-        write is truncated. This case is outside the fault model, and bare claims keep the window
-        short.
+        Do nothing if the newest claim already covers all records, if some records are not durable
+        yet, or if the claim would need a new segment and none is preallocated.
         """
         self._check_usable()
         if self._durable < self._records_end or self._claim >= self._records_end:
@@ -443,15 +442,16 @@ class WriteAheadLog:
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:
-        """Copy the still needed entries of the groups that use the oldest segment to the end of the
-        write-ahead log, so that this segment can be deleted.
+        """Copy the log entries that prevent deleting the oldest segment to the end of the
+        write-ahead log. Return whether any entries were copied.
 
-        Return whether entries were copied.
+        A Raft group may be unable to compact its log, for example because it has no quorum. Its
+        entries would keep their segment and all later ones on disk, including the data of other
+        groups.
 
-        A group that cannot truncate its log, for example without a quorum, would otherwise pin all
-        later segments, including the other groups' data. If such groups need only a small part of
-        the log, their entries are copied to its end. This keeps the log close to its live size, and
-        an entry is copied only after several times its size has been written.
+        All needed entries of such groups are copied, but only if they occupy a small part of the
+        log. The log thus stays close to the size of the data that it needs. An entry is copied only
+        after several times its size has been written.
         """
         self._rewrite_did_not_fit = False
         groups, holding = self._stragglers()
@@ -468,10 +468,11 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the groups whose entries prevent deleting the oldest write-ahead log segment, and
-        all segments that hold needed entries of those groups.
+        """Return the Raft groups whose entries prevent deleting the oldest write-ahead log segment.
+        Also return all segments from which those groups still need entries.
 
-        Both are empty unless those segments are a small part of the log.
+        Return no groups and no segments if those segments make up more than ``1 / MOVED_PART`` of
+        the log's size, because copying their entries would free too little space.
         """
         if len(self._segments) == 1:
             return frozenset(), []
