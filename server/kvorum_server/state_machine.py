@@ -120,9 +120,11 @@ class StateMachine(Protocol):
         """Validate the command `submission` before it is appended to the replicated log. Return the
         error to reject it with, or None to accept it.
 
-        Checks limits, key range, nesting and unknown oneof cases. The result depends only on the
-        submission, the feature level and Config. The caller checks for unknown *fields*, once per
-        frame.
+        This checks size limits, key ranges and nesting depth, and rejects unknown kinds of command.
+        The result depends only on `submission`, the cluster's feature level and the server options.
+
+        Unknown protobuf fields are not checked here. The caller does that once for each batch of
+        commands.
         """
         ...
 
@@ -145,9 +147,11 @@ class StateMachine(Protocol):
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
         """Apply the next log entry, and return one encoded Result per command in it, in order.
 
-        `submissions` is the payload as the leader parsed it at admission. If it is None, the
-        payload is parsed here; an unparsable batch has no results and only advances the applied
-        index. Entries without commands only advance the applied index and log time.
+        `submissions` holds the entry's commands if the caller has already parsed them, as the
+        leader has. If it is None, this method parses the entry's payload.
+
+        An entry without commands, or with a malformed payload, has no results. It only advances the
+        applied index and the group's clock.
         """
         ...
 

@@ -96,12 +96,14 @@ class Authorizer:
         return True
 
     def drop_session(self, submission: Submission) -> bool:
-        """Remove the placeholder session id from a read-only user's command, and return whether an
-        id was removed. Sessions only deduplicate retried writes, so such a user has no real
-        session.
+        """Remove the placeholder session id from a read-only user's command. Return whether an id
+        was removed.
 
-        The user can only read, so applying a retry again is harmless. Once the user may write, the
-        id stays: apply reports it as expired, and the client opens a stored session.
+        A session exists only to deduplicate retried writes. A read-only user therefore gets a
+        placeholder instead of a stored session, because repeating a read is harmless.
+
+        If the user has since gained write permission, the placeholder is not removed. The command
+        then fails with an expired session, and the client opens a stored one.
         """
         if submission.session != UNSTORED_SESSION or self._permissions.needs_session:
             return False

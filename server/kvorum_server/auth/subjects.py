@@ -52,11 +52,13 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return the name of a lock, queue or similar object without its enclosing braces. Clients add
-    the braces to keep all keys of the object in one partition.
+    """Return the name of a lock, queue or similar object without its enclosing braces.
 
-    No braces are added to a name that has its own tag. ``{a}x}`` is ambiguous, because it may come
-    from ``a}x`` or from itself, and is returned unchanged.
+    Only the part of a key in braces selects the key's partition. Clients enclose the name in braces
+    to keep all keys of the object in one partition, unless the name already has such a part.
+
+    A name such as ``{a}x}`` is returned unchanged, because the original name could be either
+    ``a}x`` or ``{a}x}``.
 
     >>> _strip_braces(b"{nightly}"), _strip_braces(b"{user/7}/edit"), _strip_braces(b"{a}x}")
     (b'nightly', b'{user/7}/edit', b'{a}x}')

@@ -252,10 +252,13 @@ class Logins:
         password: str,
         host: str,
     ) -> bool:
-        """Return whether `password` is correct for `user`. Logins from one network source are
-        checked one at a time: `previous` is the task of the preceding check, or None.
+        """Return whether `password` is correct for `user`.
 
-        A repeated wrong password is not counted again, because many programs may have an old one.
+        Logins from one network source are checked one at a time. `previous` is the task of the
+        preceding check, or None.
+
+        A wrong password counts towards the limit on failed logins only the first time that it is
+        sent, because many programs may keep sending the same outdated password.
         """
         if previous is not None:
             await asyncio.wait([previous])

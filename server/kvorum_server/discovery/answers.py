@@ -54,7 +54,8 @@ class MalformedQuery(Exception):
 class DnsReply:
     """The response code, flags and encoded records of a DNS response.
 
-    Each record includes its name, except those in ``answers``.
+    The records in ``authority`` and ``additional`` start with their domain name. Those in
+    ``answers`` omit it, because it is the name that was queried.
     """
 
     rcode: Rcode = Rcode.NOERROR

@@ -71,7 +71,8 @@ def streaming_of(name: str) -> tuple[bool, bool]:
 class EtcdApi:
     """Serves etcd's API on one node.
 
-    ``methods`` is keyed by names such as ``etcdserverpb.KV/Range``, and ``grpc_methods`` by path.
+    The ``methods`` attribute maps names such as ``etcdserverpb.KV/Range`` to their implementations.
+    ``grpc_methods`` offers the methods to the gRPC server, keyed by request path.
     """
 
     def __init__(

@@ -117,7 +117,9 @@ class MaintenanceService:
     async def _move_leader(
         self, context: Context, request: etcd.MoveLeaderRequest
     ) -> etcd.MoveLeaderResponse:
-        """Transfer the leadership from this node, and wait until the target has taken over."""
+        """Handle etcd's ``MoveLeader`` call: transfer leadership from this node to the requested
+        member, and wait until that member is the leader.
+        """
         manager, group = self._node.manager, context.keyspace.group
         replica = manager.replicas.get(group)
         if replica is None or not replica.is_leader:

@@ -26,10 +26,12 @@ class _MustRestart(Exception):
 
 
 class Reservation:
-    """Reserves memory while one range response is built. Call `close` before sending the response.
+    """Reserves memory while one range response is built. Call :meth:`close` before sending the
+    response.
 
-    A response that `can_restart` is discarded while its client is slow, so that it blocks no other
-    call. Other responses wait for a limited time.
+    A large response cannot grow while its client's connection has too much unsent data. If
+    `can_restart` is true, the partial response is then discarded and built again later, so that it
+    blocks no other call. Otherwise the call waits for a limited time.
     """
 
     def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:

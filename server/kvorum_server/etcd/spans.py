@@ -73,9 +73,11 @@ class KnownCount(NamedTuple):
 class CountCache:
     """Caches the number of keys that remain in a range while a client reads it page by page.
 
-    Every page of etcd's API reports the number of keys up to the end of the range, and counting
-    them for each page would take quadratic time. A client that spreads its pages over several nodes
-    skips keys between two requests to this one; only those keys are counted again.
+    In etcd's API, every page reports the number of keys up to the end of the range. Counting them
+    for each page would take quadratic time.
+
+    A client may read some of the pages from other nodes. This node then counts only the keys of
+    those pages, and corrects the cached number.
     """
 
     def __init__(self) -> None:

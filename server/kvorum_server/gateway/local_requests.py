@@ -63,10 +63,10 @@ class Batch:
 
 
 class LocalRequests:
-    """The gRPC requests that wait for this node's replicas. They are passed to the replicas in
-    batches, once per event loop iteration.
+    """Tracks the gRPC requests that wait for a result from this node's replicas.
 
-    ``caller`` identifies their sender in the audit log.
+    The requests are passed to the replicas in batches, once per event loop iteration. The audit log
+    names `caller` as the sender of these requests.
     """
 
     def __init__(

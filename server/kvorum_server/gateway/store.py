@@ -44,10 +44,10 @@ LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
 
 
 class Streams:
-    """Serves the streaming methods of ``kvorum.v1.Store``. A call's deadline applies to the whole
-    stream.
+    """Serves the streaming methods of ``kvorum.v1.Store``, such as ``Scan`` and ``Watch``.
 
-    Each page, and the start of a watch, is still limited to the default timeout.
+    A call's deadline applies to the whole stream. In addition, the default request timeout applies
+    to reading each page of a scan, and to starting a watch.
     """
 
     def __init__(self, watches: WatchStreams, manager: ReplicaManager, config: Config) -> None:

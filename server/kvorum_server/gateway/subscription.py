@@ -329,10 +329,11 @@ class Subscription:
             position.advance(relay.next_revision())
 
     def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
-        """Restart the watch on this node's replicas if that has become possible for a partition
-        whose events currently come from another node.
+        """Restart the watch if this node can now serve a partition whose events come from another
+        node. The other node may no longer have a replica of that partition.
 
-        `is_current` receives a partition's group number. The other nodes may have lost theirs.
+        `is_current` takes a partition's group id, and returns whether this node has a current
+        replica of that partition.
         """
         if any(is_current(position.group) for position in self._relays):
             self.detach()

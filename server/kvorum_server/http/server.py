@@ -93,12 +93,16 @@ class ProbePortProtocol(FollowedProtocol):
 
 
 class HttpServer:
-    """Serves HTTP from :meth:`start` until :meth:`close`.
+    """The node's HTTP server, for health checks, metrics and other routes. It runs from
+    :meth:`start` until :meth:`close`.
 
-    ``checks`` returns the readiness checks. ``metrics`` returns the metrics page and its media type
-    for an ``Accept`` header. ``pages`` are additional routes for the main port, and ``calls``
-    counts the API calls among their requests. ``authorize`` authorizes access to a path, and
-    ``logins`` verifies Basic authentication.
+    - `checks` is a callback that returns the readiness checks.
+    - `metrics` is a callback that takes an ``Accept`` header, and returns the metrics page and its
+      media type.
+    - `pages` lists additional routes for the node's main port.
+    - `calls` counts the API calls that are running on those routes.
+    - `authorize` is a callback that checks whether a client may access a URL path.
+    - `logins` verifies the passwords of HTTP Basic authentication.
     """
 
     def __init__(

@@ -55,8 +55,9 @@ class Access:
     """Authenticates and authorizes requests on one node, using the node's copy of the cluster's
     users and roles.
 
-    ``requires_tls`` means that the node accepts only TLS connections. Auth can be enabled only on
-    such nodes, so other nodes need not wait to learn whether it is.
+    `requires_tls` is true if the node accepts only TLS connections. Auth can be enabled only on
+    such nodes. A node that accepts plaintext can therefore serve requests before it has learned the
+    cluster's auth setting.
     """
 
     def __init__(
@@ -237,9 +238,11 @@ class Access:
     def permissions(
         self, identity: Identity | None, *, as_known: bool = False
     ) -> Permissions | Error:
-        """Return the current permissions of `identity`, or the error that denies all access.
+        """Return the permissions of the user `identity`, or an Error if the user must be denied all
+        access.
 
-        With `as_known`, use the local catalog even if it may be stale.
+        An Error is also returned if this node's copy of the users and roles may be stale. Set
+        `as_known` to use a stale copy anyway.
         """
         accounts = self._accounts
         has_forgotten = accounts is None and self._fresh_at is not None

@@ -105,7 +105,9 @@ class Balancing:
         return [Submission(place_group=change) for change in changes]
 
     def stop_planning(self) -> None:
-        """Reset the planning state, because this node is not the catalog leader."""
+        """Reset the state that is used to plan replica moves. Only the leader of the catalog (the
+        metadata group) plans moves, so call this when this node is not that leader.
+        """
         self._absent_since.clear()
         self._nodes = ()
         self._settled = None

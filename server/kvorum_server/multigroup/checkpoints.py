@@ -68,15 +68,15 @@ class Checkpoints:
         self._is_requested = True
 
     def check_logs(self, *, disk_full: bool) -> None:
-        """Check, once per tick, whether any Raft log needs a checkpoint (a flush of the applied
-        state to disk) so that it can be compacted.
+        """Request a checkpoint (a flush of the applied state to disk) if a Raft log must be
+        compacted. Called once per timer tick.
 
-        That applies to a log that is too long, and to one with a skipped entry, which a new replica
-        would otherwise apply.
+        A log must be compacted if it exceeds ``log_bytes_max``, because it then accepts no new
+        entries. It must also be compacted if an operator has marked one of its entries to be
+        skipped, because a new replica would apply that entry.
 
-        Counting appended bytes is not enough. A log also holds entries that were unapplied at the
-        last checkpoint or present at startup, and an overlong log accepts no appends until it is
-        compacted.
+        Counting the bytes appended since the last checkpoint would not detect every oversized log.
+        A log also holds entries that were unapplied at that checkpoint or were loaded at startup.
         """
         self._is_disk_full = disk_full
         self._is_overdue = any(
@@ -114,9 +114,17 @@ class Checkpoints:
         """Start a checkpoint (a flush of the applied state to disk) if one is due. Call this after
         the applied changes are written to the storage engine.
 
-        A checkpoint is due by bytes, by entries, by age if there were writes, or when a log is too
-        long. On a full disk it is also due every second with changes, because deleted data uses
-        space until then. The ``CheckpointTaken`` record and the log compactions are one write.
+        A checkpoint is due in these cases:
+
+        - The entries appended since the last one have reached ``checkpoint_bytes`` or
+          ``checkpoint_entries``.
+        - Entries were appended, and the last checkpoint is older than ``checkpoint_age_ms``.
+        - A Raft log must be compacted, or :meth:`request` was called.
+        - The disk is full, data has changed, and a second has passed. Deleted data frees its space
+          only after a checkpoint.
+
+        The ``CheckpointTaken`` record and the resulting log compactions are stored in one atomic
+        write.
         """
         if self._begun_at is None:
             self._begun_at = now
@@ -147,7 +155,9 @@ class Checkpoints:
         """Record in the write-ahead log that the applied state is now flushed to disk, then compact
         the Raft logs.
 
-        Skip replicas that were removed meanwhile or that switched to a snapshot in another space.
+        `noted` maps each group to its replica's key prefix number and applied index at the start of
+        the flush. Skip a replica that has since been removed, lost its data or installed a
+        snapshot.
         """
         self._wanted = False
         self.finished += 1

@@ -14,8 +14,10 @@ from kvorum_server.types import CATALOG_GROUP, Contact, GroupId, NodeId, Replica
 
 
 class ClusterView:
-    """Looks up the cluster's members, addresses and leaders as one node knows them. ``replicas`` is
-    the live mapping from groups to that node's replicas.
+    """Looks up the cluster's members, addresses and leaders, as known to this node.
+
+    `replicas` maps each Raft group to this node's replica. The mapping is not copied, so later
+    changes to it are visible here.
     """
 
     def __init__(self, replicas: Mapping[GroupId, Replica]) -> None:

@@ -65,12 +65,14 @@ class GroupRequest:
 
 
 class GroupRequests:
-    """Sends this node's internal commands (*calls*) to the leaders of Raft groups. Also handles the
-    calls that other nodes send to this node.
+    """Sends commands that this node generates itself to the leaders of Raft groups. Also handles
+    such commands from other nodes.
 
-    ``peers`` is the set of connected nodes. All calls are idempotent, and a caller retries until it
-    observes the effect. A call that finds no leader is therefore dropped after a few hints, and one
-    that gets BUSY is dropped immediately.
+    `peers` is the set of connected nodes.
+
+    All these commands are idempotent, and the code that sends one retries until it observes the
+    effect. This class may therefore drop a command. It does so after a few redirects that reach no
+    leader, or immediately after a BUSY error.
     """
 
     def __init__(
@@ -136,13 +138,15 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests that the leader `replica` needs to complete its unfinished
-        cross-partition transactions. They go to the other Raft groups in those transactions.
+        """Send the requests with which the leader `replica` completes its unfinished
+        cross-partition transactions.
 
-        They come from ``StateMachine.deferred_requests``. Each response yields a command for the
-        local group, which is queued until the log accepts it. A request that is still needed is
-        retried at the next tick if its call was dropped, or after the retry interval if there was
-        no response, because a client may be waiting for a lock.
+        ``StateMachine.deferred_requests`` supplies the requests, which go to the other Raft groups
+        in those transactions. A response may produce a command for the group of `replica`. That
+        command is queued until the log accepts it.
+
+        A client may be waiting for a lock, so a request is retried while it is still needed. A
+        dropped request is retried at the next tick, and an unanswered one after the retry interval.
         """
 
         in_flight, follow_ups = self._deferred_requests, replica.requests.follow_ups
@@ -256,7 +260,9 @@ class GroupRequests:
         return Proposed(NODES, envelope.group, (self._last_number,), message.commands)
 
     def take_own(self) -> list[Envelope]:
-        """Return and clear the queued messages that this node sent to itself."""
+        """Return the queued messages whose sender and recipient are both this node, and clear that
+        queue.
+        """
         own, self._own = self._own, []
         return own
 

@@ -333,11 +333,14 @@ class MembershipManager:
             self.call(Submission(set_token_key=SetTokenKey(key=key)), outbox)
 
     def _is_gone(self, replica: Replica) -> bool:
-        """Return whether `replica` was removed from its group, or never became a member.
+        """Return whether `replica` was removed from its Raft group, or never became a member.
 
-        The evidence is its own applied configuration, a peer's ``ReplicaRemoved`` or a report in
-        the catalog. A replica never became a member if the change that assigned its id was not
-        committed. The next leader does not know it, and may replace it with a higher id.
+        A removal is detected from the replica's applied configuration, from a peer's
+        ``ReplicaRemoved`` message, or from the group's member list in the cluster's metadata.
+
+        A replica never became a member if the membership change that added it was not committed.
+        The next leader does not know such a replica, and may add a new one with a higher id
+        instead.
         """
         applied, index = replica.applied_configuration, replica.applied_configuration_index
         if replica.was_removed or applied.has_lost(replica.replica):
@@ -356,9 +359,10 @@ class MembershipManager:
 
         The time limit is ``FORGOTTEN_TIMEOUTS`` election timeouts.
 
-        The catalog is exempt. Every member has a catalog replica, and peers notify a removed node.
-        A node without that replica considers itself permanently removed, although the catalog may
-        merely have no leader.
+        Always return False for the catalog (the metadata group), which may merely have no leader.
+        Every member has a catalog replica, so a node that deleted its own would consider itself
+        permanently removed from the cluster. A node that really was removed is notified by its
+        peers.
         """
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
         timeout = FORGOTTEN_TIMEOUTS * self._config.election_ticks_max
@@ -393,13 +397,14 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create and return a replica on this node when a Raft leader first contacts it. Only an
-        append, a heartbeat or a snapshot chunk creates a replica. Return None for any other
-        message, or if this node is not in a cluster yet.
+        """Create and return a replica on this node when a Raft leader first contacts it.
 
-        The replica starts as an empty learner. Only this method and the bootstrap record create
-        replicas. An existing replica with a lower id is removed first, because a higher id is
-        assigned only after that removal.
+        The message in `envelope` must be an append request, a heartbeat or a snapshot chunk. Return
+        None for any other message, or if this node is not in a cluster yet.
+
+        The replica starts as an empty learner. All replicas are created here, except those of a new
+        cluster. If this node still has an older replica of the group, that one is deleted first.
+        The group has already removed it, or the leader would not have assigned a new id.
         """
         if self._replicas.bootstrap is None:
             return None

@@ -86,10 +86,12 @@ def next_step(
 def _with_learners(
     configuration: Configuration, seats: dict[NodeId, Seat], gone: Collection[ReplicaId]
 ) -> Configuration | None:
-    """Add new nodes as learners and remove unwanted learners. Return None if nothing changes.
+    """Return `configuration` with a new learner for each node in `seats` that has no replica, and
+    without the learners on other nodes. Return None if nothing changes.
 
-    A learner in `gone` gets a new id. This happens if an uncommitted configuration had already
-    given its node a higher id.
+    `seats` is the desired membership. `gone` holds the replica ids that their nodes have rejected
+    as obsolete. A learner with such an id is added again under a new id. This happens if an
+    uncommitted configuration had already given its node a higher id.
     """
     lost = set(gone).intersection(configuration.learners)
     held = {member.identity for member in configuration.members if member.replica not in lost}
@@ -124,12 +126,13 @@ def _with_voters(
     voters_min: int,
 ) -> Step:
     """Return the next membership step that changes a Raft group's voters through joint consensus.
-    The step promotes the learners in `caught_up`. It removes the voters that are not in `seats`,
-    the desired membership.
 
-    A replaced voter stays until its replacement has caught up. That is not enough when partitions
-    move automatically, because a placement can change while the group still follows the previous
-    one. `voters_min` covers that case.
+    The step promotes the learners in `caught_up`. It removes the voters that are not in `seats`,
+    the desired membership. A voter that is being replaced stays until its replacement has caught
+    up.
+
+    Voters also stay if fewer than `voters_min` would remain. This matters when partitions move
+    automatically, because `seats` can then change before the previous change is complete.
     """
 
     def seat_of(replica: ReplicaId) -> Seat | None:
@@ -174,12 +177,12 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a membership change step that proposes the Raft configuration `changed`. If the group
-    would become unavailable with that configuration, return a step that names the nodes to wait for
-    instead. `able` holds the ids of the healthy replicas.
+    """Return a membership step that proposes the Raft configuration `changed`, if the group stays
+    available with it. Otherwise return a step that names the nodes to wait for.
 
-    The new voters need a quorum of replicas that responded recently and have a state. A voter
-    without a state helps to commit, but it may need the state of a voter that is about to leave.
+    The new configuration needs a quorum among `able`, the replicas that responded recently and have
+    their state machine data. A voter that has lost its data can help to commit entries, but does
+    not count. It may need to copy the data from a voter that is about to leave.
     """
     if keeps_serving(configuration, changed, able):
         return Step(changed)

@@ -59,13 +59,14 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return how far this connection's watches on the Raft group `group` have progressed, as a
-        (position in the event history, watch id) pair. The watches up to that id have received
-        every event before that position.
+        """Return the progress of this connection's watches on the Raft group `group`, for a
+        progress notification.
 
-        The pair is sent in a progress notification. The position is at most `end`. A watch without
-        a start revision that was created after the position must not mistake the position for its
-        own start. That watch and later ones are therefore excluded.
+        The result is a (position, watch id) pair. All watches up to that id have received every
+        event before that position in the event history. The position is at most `end`.
+
+        The id is low enough to exclude any watch that has no start revision and was created after
+        the position. Otherwise its client would mistake the position for the start of that watch.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -79,11 +80,13 @@ class ConnectionWatches:
 
 
 class WatchManager:
-    """Creates, serves and cancels all client watches on one node. ``replicas`` is the live mapping
-    from groups to the node's replicas.
+    """Creates, serves and cancels all client watches on one node.
 
-    Any replica serves watches from its applied state, whether that came from the log or from a
-    snapshot.
+    `replicas` maps each Raft group to this node's replica. The mapping is not copied, so later
+    changes to it are visible here.
+
+    Both leaders and followers serve watches. They read the events from their applied data, whether
+    that came from the log or from a snapshot.
     """
 
     def __init__(
@@ -379,13 +382,14 @@ class WatchManager:
     # --- Progress notifications ---
 
     def _send_progress(self, now: int, outbox: Outbox) -> None:
-        """Send the pending watch progress notifications, which report to each client the revision
-        up to which its watches have received all events.
+        """Send the watch progress notifications that are due.
 
-        A notification states that all of a connection's watches in a group have received every
-        event up to a revision. One is due after a watch is created, after a compaction, and
-        periodically. It is sent after the events, in the first turn in which the watches are up to
-        date. A client that requests one gets it immediately, as a liveness check.
+        A notification reports the revision up to which a connection's watches on one Raft group
+        have received all events. One is due after a watch is created, after a compaction, and
+        periodically. It follows the events, and is sent as soon as the watches are up to date.
+
+        A notification that the client has requested is sent immediately, because clients use it to
+        check that the node is alive.
         """
         if now >= self._progress_due_at:
             self._progress_due_at = now + self._config.watch_progress_interval_ms

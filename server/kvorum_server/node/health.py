@@ -28,7 +28,8 @@ LEADERLESS_SECONDS = 60.0
 class CatchUp:
     """Tracks which replicas of a node are too far behind their leaders for the node to be ready.
 
-    A replica is behind until its lag is at most `lag_seconds_max` for the first time.
+    A new replica counts as behind until it is within `lag_seconds_max` of its leader. It counts as
+    behind again if it then exceeds that lag for more than ``BEHIND_SECONDS``.
     """
 
     def __init__(self, lag_seconds_max: float) -> None:

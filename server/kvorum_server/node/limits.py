@@ -36,9 +36,11 @@ LONG_TICKS_MIN = 20
 
 @dataclass(frozen=True, slots=True)
 class LargestMessages:
-    """The maximum size in bytes of one message to a peer, and of one message to a client.
+    """The maximum size in bytes of one message to a peer (``of_nodes``) and to a client
+    (``of_clients``).
 
-    Earlier messages in the same frame may already use FRAME_BYTES_MAX.
+    Several messages are sent together in one frame. These limits leave FRAME_BYTES_MAX bytes for
+    the messages that are already in the frame.
     """
 
     of_nodes: int = PEER_MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES

@@ -147,9 +147,12 @@ class LocalMember:
     def contacts(self, connected: int) -> list[Contact]:
         """Return the nodes to connect to. `connected` is the number of peers connected now.
 
-        These are the members in the catalog or, without a catalog, those in the bootstrap record or
-        the options. Members may have moved, so changed addresses in the options are included. While
-        this node cannot reach a majority, all configured addresses are included.
+        These are the members in the cluster's metadata. If this node has no metadata yet, they are
+        the cluster's initial members or the nodes in the server options.
+
+        A member may have moved, so an address that was changed in the server options is included
+        too. While this node cannot reach a majority, all addresses in the server options are
+        included.
         """
         manager, bootstrap = self._manager, self._manager.bootstrap
         known = manager.directory.contacts()

@@ -21,8 +21,8 @@ from kvorum_server.storage.wal import WriteAheadLog
 class LogWriter:
     """Writes the records of a node's replicas to the write-ahead log.
 
-    ``sync`` starts a sync and calls its argument on completion. ``appended`` receives the number of
-    the newest durable write.
+    The callback `sync` starts a disk sync. It takes a function to call when the sync completes. The
+    callback `appended` is called with the sequence number of the newest write that is durable.
     """
 
     def __init__(

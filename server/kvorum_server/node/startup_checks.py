@@ -85,11 +85,14 @@ def moved_members(
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Return the address at which other nodes should reach this node. `known` is the address that
-    the cluster has stored for it.
+    """Return the address at which other nodes should reach this node.
 
-    An explicitly configured address wins. The listen address may be valid only on the local
-    machine, so it can change the port but not the host.
+    The option ``advertise`` takes precedence, followed by this node's entry in `moved`, the
+    addresses that were changed in the server options. Otherwise the result is `known`, the address
+    that the cluster has stored.
+
+    The listen address replaces `known` only if both have the same host. A different host in the
+    listen address may be valid only on the local machine.
 
     >>> here = Config(listen="10.0.0.1:7500")
     >>> address_of_member(here, {}, "10.0.0.1:7400"), address_of_member(here, {}, "db1:7400")

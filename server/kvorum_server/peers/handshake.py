@@ -190,8 +190,9 @@ def check_certificate(other: PeerHello, certified: str) -> None:
 def check_removed_name(own: LocalNode, other: PeerHello) -> None:
     """Raise NotExpected if the peer has the name of a node that was removed from the cluster.
 
-    The certificate proves the name, but the identity is only claimed. The rejection is temporary
-    because the local catalog may not yet show that a node with this name has rejoined.
+    The name is checked because the peer's TLS certificate proves it, whereas the peer could send
+    any node id. The rejection is temporary, because this node may not know yet that a new node of
+    that name has joined.
     """
     present = {member.name for member in own.members} | own.expected
     if other.name in own.removed_names - present:
@@ -246,11 +247,11 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
 
 
 def _validate_as_member(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
-    """Validate a peer's handshake message when this node already belongs to a cluster. Raise
-    HandshakeRejected if the peer must not connect.
+    """Validate a peer's handshake message `other` when this node already belongs to a cluster.
+    Raise HandshakeRejected if the peer must not connect.
 
-    The bootstrap record proves membership. A peer that has it and was not removed is accepted, even
-    if the local catalog does not list the peer yet.
+    A peer that has this cluster's id counts as a member unless it was removed. It is accepted even
+    if this node's member list does not include it yet.
     """
     if other.cluster_id and other.cluster_id == bootstrap.recovered_from:
         raise HandshakeRejected(

@@ -139,9 +139,12 @@ class PeerStream(QueuedStream[Packet]):
 class Dialling:
     """Decides when to connect, and reconnect, to the peer at one address.
 
-    A node that should be dialled but is not also dials, soon after startup and then periodically,
-    because its peers may have a wrong address for it. The driver sleeps for :meth:`pause`, dials
-    :meth:`contact`, and reports the result to :meth:`ended`.
+    Normally only one of two nodes opens their connection. If the peer is responsible but does not
+    connect, this node tries too, soon after startup and then periodically. The peer may have a
+    wrong address for this node.
+
+    Use it in a loop: sleep for the time that :meth:`pause` returns, connect to the peer that
+    :meth:`contact` returns, and pass the result to :meth:`ended`.
     """
 
     def __init__(self, streams: "PeerStreams", address: str, random: Callable[[], float]) -> None:
@@ -182,9 +185,8 @@ class Dialling:
     def ended(self, identity: NodeId) -> None:
         """Record that a connection attempt has failed or that its stream has ended.
 
-        `identity` is that of the peer, or 0 if no stream was established.
-
-        After a stream breaks, the peer is reported as lost only if the next attempt fails too.
+        `identity` is the peer's node id, or 0 if no stream was established. When a stream ends,
+        this node's replicas are notified of the disconnect only if the next attempt fails too.
         """
         if not identity:
             self._streams.report_lost(self._lost)
@@ -193,10 +195,10 @@ class Dialling:
 
 
 class PeerStreams:
-    """All streams between a node and its peers.
+    """Manages all streams between a node and its peers.
 
-    ``dial`` asks the driver to maintain a stream to an address. ``expelled`` is called with the
-    reason when the peers reject this node.
+    The callback `dial` takes a peer's address, and must keep connecting to that address. The
+    callback `expelled` is called with the reason if the peers reject this node.
     """
 
     def __init__(

@@ -494,13 +494,13 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the periodic commands that the leader should propose now: one no-op at intervals
-        while auth is enabled, otherwise none. The no-op saves the cluster's clock, by which login
-        tokens expire.
+        """Return the periodic commands that the leader should propose now.
 
-        `log_time` is that clock's current value in milliseconds. Only the timestamp of the last
-        entry is stored. A restarted cluster and ``kvorum-server token`` both continue from that
-        timestamp.
+        While auth is enabled, this is one no-op at regular intervals. Otherwise there are none.
+
+        Login tokens expire by the cluster's clock, whose current value is `log_time` (ms). That
+        clock is stored only as the timestamp of the last log entry, so the no-op saves it. A
+        restarted cluster and ``kvorum-server token`` both continue from the saved value.
         """
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]

@@ -72,17 +72,18 @@ def next_changes(
     moves_max: int,
 ) -> list[PlaceGroup]:
     """Return the next commands that move replicas to their target nodes. `targets` lists those
-    nodes for each Raft group. At most `moves_max` groups have a move in progress at a time.
+    nodes for each Raft group.
 
-    Groups that must leave a node come first. A moving group is not changed again unless one of its
-    target nodes has become unusable. A group without a connected quorum is skipped and does not
-    count towards the limit.
+    At most `moves_max` groups have a move in progress at a time. Groups with a replica on a node
+    that is not in `nodes` move first. A move in progress is changed only if one of its target nodes
+    has become unusable. A group without a connected quorum is skipped, and does not count towards
+    `moves_max`.
 
-    A placement always keeps its full number of replicas, so no replica is removed without a
-    replacement. The group itself waits until the replacement has caught up.
+    No command removes a replica without naming a replacement. The group keeps the old replica until
+    the new one has caught up.
 
-    The planner is stateless, so a new leader continues from the same tables. Each command names the
-    placement version that it changes, so only one of two competing commands takes effect.
+    This function keeps no state, so a new leader can continue from `roster`. Each command names the
+    version of the assignment that it changes, so only one of two competing commands takes effect.
     """
     possible = {node.identity for node in nodes}
     learners = [

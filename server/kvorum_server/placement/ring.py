@@ -97,14 +97,15 @@ def place(
     """Assign the replicas of each Raft group to nodes. Return the chosen node ids by group, with
     the preferred leader first.
 
-    `present` gives the current holders. Replicas on nodes that are not in `nodes` are reassigned.
-    With fewer nodes than `replicas`, every node holds every group.
+    `present` lists the nodes that hold each group now. Replicas on nodes that are not in `nodes`
+    are reassigned. With fewer nodes than `replicas`, every node holds every group.
 
-    Hashing alone would give some nodes 50% more load than others, so the load is *bounded*. Each
-    node has a fair share by weight and is filled only up to it. Single replicas then move from the
-    fullest node to the emptiest while the two differ by more than one. Existing replicas stay where
-    possible: a new node takes its share from the others, and nothing moves among those. Preferred
-    leaders are balanced in the same way.
+    Consistent hashing alone would give some nodes 50% more load than others. Each node is therefore
+    filled only up to its fair share, which depends on its weight. Replicas then move one at a time
+    from the fullest node to the emptiest, until the two differ by at most one. Preferred leaders
+    are balanced in the same way.
+
+    Existing replicas stay where possible. When a node is added, replicas move only to that node.
 
     A node holds a partition at most once, and a node that does not accept replicas gets no new
     ones. The result is deterministic and independent of input order, so all nodes of a new cluster

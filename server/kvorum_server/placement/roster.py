@@ -40,18 +40,19 @@ VOTERS_MAX = 7
 
 @dataclass(slots=True)
 class Roster:
-    """The cluster's member list and replica assignments. A method either changes them or raises
-    CatalogRejection.
+    """The cluster's member list and replica assignments. A method that cannot make its change
+    raises CatalogRejection.
 
     A node passes through these states, with one command per step:
 
-    * **expected**: an operator has allowed a node of this name to join (``add``, ``replace``).
-    * **member**: the node has connected with its identity (``join``). It gets a *seat* (a replica
-      assignment) in every group or, if it is a replacement, in the groups of the old node.
-    * **leaving**: an operator has removed or replaced it. It loses its seats outside the catalog,
-      and the group leaders reconfigure (see ``reconcile.py``) and report their members. It loses
-      its catalog seat last, so that a node has a catalog as long as it has data.
-    * **removed**: no group includes it. Its identity can never rejoin.
+    - **expected**: An operator has allowed a node of this name to join (``add``, ``replace``).
+    - **member**: The node has connected with its node id (``join``). It is assigned a replica (a
+      *seat*) in every Raft group. A replacement node gets seats only in the groups of the old node.
+    - **leaving**: An operator has removed or replaced the node. It first loses its seats in the
+      partitions, whose leaders change their membership (see ``reconcile.py``) and report the
+      result. It loses its seat in the catalog (the metadata group) last, so that it has the
+      cluster's metadata for as long as it has data.
+    - **removed**: No group includes the node. Its node id can never rejoin.
     """
 
     members: dict[NodeId, MemberInfo] = field(default_factory=dict)

@@ -172,10 +172,11 @@ async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item]
 
 async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[int, int]) -> None:
     """Check that the watch request `wanted` can start at the revisions in `starts`, one per
-    partition. Raise Compacted if a revision is too old, or PermissionDenied if the user may not
-    read the keys.
+    partition.
 
-    An EventSource reconnects forever unless the failure is reported in the HTTP status.
+    Raise Compacted if a revision is too old, or PermissionDenied if the user may not read the keys.
+    These errors must be found before the response starts, so that the HTTP status reports them.
+    Otherwise a browser's EventSource would reconnect forever.
     """
     caller = call.client.caller
     for group, revision in starts.items():

@@ -92,10 +92,11 @@ class RequestBudget:
 
 
 class ReplyBudget:
-    """Accounts for the replies that a node has not sent yet, on all protocols.
+    """Limits the memory for the replies that a node has not sent yet, on all protocols.
 
-    Large replies and streamed messages wait while HTTP/2 connections hold ``limit`` bytes. Replies
-    that cannot wait may use as much again; beyond that, a connection is closed.
+    Once the HTTP/2 connections have ``limit`` unsent bytes in total, large replies and streamed
+    messages must wait. Replies that cannot wait are still queued. If the total exceeds twice
+    ``limit``, a connection is closed.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:

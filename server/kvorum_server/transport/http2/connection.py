@@ -252,8 +252,11 @@ class Http2Connection:
                 call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
 
     def _end_stalled_calls(self) -> None:
-        """Reset the calls whose clients have stopped reading, if the node's memory for unsent
-        replies is full. Close the connection if it keeps making almost no progress.
+        """Free memory if the node has reached its limit on unsent replies.
+
+        Reset each call on this connection whose client has stopped reading. Close the whole
+        connection if it has had unsent data, and has sent almost none of it, in several consecutive
+        checks.
         """
         outbox = self.outbox
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
@@ -275,8 +278,8 @@ class Http2Connection:
         """Start a graceful shutdown: send an HTTP/2 GOAWAY that asks the client to start no more
         calls. Calls that are already in flight are still served.
 
-        The client acknowledges the ping after it has seen the first GOAWAY, so every call that it
-        started has arrived by then.
+        A PING follows the GOAWAY. When the client acknowledges that PING, it has seen the GOAWAY,
+        so every call that it started has arrived.
         """
         if not (self.is_closed or self._has_sent_notice):
             self._has_sent_notice = self._needs_shutdown_ping = True

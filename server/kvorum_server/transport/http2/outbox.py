@@ -72,8 +72,9 @@ class Outbox:
     def has_headroom(self) -> bool:
         """Return whether the memory limits allow this connection to queue another small response.
 
-        Each connection has a share of the node's memory for unsent replies. Small responses may use
-        twice that share, so that streaming calls cannot block them.
+        Each connection gets a share of the node's memory for unsent replies. Streaming calls may
+        fill that share. Small responses are allowed up to twice the share, so that they are not
+        blocked then.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)

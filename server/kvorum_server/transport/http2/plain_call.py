@@ -90,9 +90,10 @@ class PlainQueue:
 class PlainCall(asyncio.Transport):
     """Passes one non-gRPC HTTP/2 request to the HTTP/1.1 server, by acting as its transport.
 
-    Until :meth:`leave_queue`, it never pauses the HTTP server, so a client that does not read
-    cannot occupy a place in the queue. Every page is complete in memory anyway, and the reply
-    budget accounts for it.
+    Only a limited number of these requests run at a time. The response is therefore buffered
+    without flow control until :meth:`leave_queue` is called, so that a client that does not read
+    cannot block other requests. Such a response is already complete in memory, and counts against
+    the node's limit on unsent replies.
     """
 
     def __init__(

@@ -26,11 +26,13 @@ SHUTDOWN_PING_SECONDS = 0.5
 
 
 class Http2Server:
-    """All HTTP/2 connections of a node.
+    """Manages all HTTP/2 connections of a node.
 
-    ``methods`` maps paths such as ``/kvorum.v1.Store/Get`` to gRPC methods, and ``http`` creates
-    the protocol that serves all other requests. A result of ``authorize`` is reused for as long as
-    ``accounts_version`` returns the same value.
+    `methods` maps paths such as ``/kvorum.v1.Store/Get`` to gRPC methods. The callback `http`
+    creates the asyncio protocol that serves all other requests.
+
+    The callback `authorize` checks whether a client may call a method. Its results are cached until
+    the callback `accounts_version` returns a different value.
     """
 
     def __init__(
