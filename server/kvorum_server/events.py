@@ -208,7 +208,10 @@ Event = (
 
 @dataclass(slots=True)
 class Write:
-    """Records for the write-ahead log. Writes may share one sync but are never reordered."""
+    """A batch of records to append to the write-ahead log. ``number`` is its sequence number.
+
+    Batches are appended in order. One disk sync may make several of them durable.
+    """
 
     number: int
     records: tuple[Record, ...]

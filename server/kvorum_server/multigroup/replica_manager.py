@@ -194,22 +194,22 @@ class ReplicaManager:
     def turn(
         self, now: int, events: Sequence[Event], moment: float = 0.0, waited: float = 0.0
     ) -> Effects:
-        """Process one batch of the node's `events`, such as peer messages, client requests and
-        timer ticks. Return the resulting network and log I/O, which the caller must perform.
+        """Process a batch of `events`, such as peer messages, client requests and timer ticks.
+
+        Return the resulting network and log I/O, which the caller must perform. Messages that
+        depend on a log write are withheld until an ``Appended`` event reports it as durable.
 
         `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
         the same time in seconds on a finer clock, and `waited` is how long the first event was
-        queued; both are used only for metrics. A turn has these steps:
+        queued; both are used only for metrics. Each call has these steps:
 
-        1. Handle the events that arrived since the last turn.
-        2. Let each replica propose its admitted commands as one log entry.
-        3. Drain the consensus cores into messages and write-ahead log records.
-        4. Apply committed, durable entries of all groups to one overlay. If this turn has messages
-           or records to send, an immediate next turn does this instead (see ``_apply``).
-        5. Write the overlay to the engine, once.
+        1. Handle the events.
+        2. Let each replica propose its accepted commands as one log entry.
+        3. Collect each replica's Raft messages and write-ahead log records.
+        4. Apply the committed, durable entries of all groups to one write buffer. If messages or
+           records are pending, leave this to the next call, which follows immediately.
+        5. Write that buffer to the storage engine.
         6. Run queries, deliver watch events, advance snapshots and start a checkpoint if due.
-
-        Messages that depend on a write stay in ``_writes`` until the shell reports ``Appended``.
         """
         outbox = Outbox(
             budget=TurnBudget(self.config),
@@ -286,16 +286,15 @@ class ReplicaManager:
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
         """Apply the committed log entries of the active replicas, and return the replicas that
-        applied any. Applying is postponed while messages or log records are waiting to be sent or
-        written.
+        applied any.
 
-        Applying a large entry takes milliseconds, so pending messages and log records are sent
-        first, and the next call of ``turn`` applies. A follower also waits until its write is
-        durable and acknowledged, because the leader waits for that and not for the follower's
-        apply.
+        Applying a large entry takes milliseconds. If `outbox` has messages or log records, applying
+        is therefore postponed to the next call of ``turn``, so that they are not delayed. A
+        follower also waits until its log write is durable and acknowledged, because the leader is
+        waiting for that acknowledgement.
 
-        A follower does not apply at all while its storage engine has too many unflushed rows. A
-        leader rejects clients instead.
+        While the storage engine has too many unflushed rows, a follower applies nothing. A leader
+        keeps applying, and rejects new client requests instead.
         """
         leaving = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
@@ -562,11 +561,11 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Before the node stops, propose a no-op entry in every group that has leases. The entry's
-        timestamp saves the group's clock, by which leases expire.
+        """Before the node stops, propose a no-op entry in every Raft group that has leases.
 
-        If all nodes stop, log time resumes at the last entry of whichever replica is elected, and
-        leases regain the time since that entry.
+        Leases expire by the group's clock, which is stored only in the timestamps of log entries.
+        If all nodes stop, that clock resumes from the last entry of the new leader. Without the
+        no-op, every lease would be extended by the time between that entry and the stop.
         """
         for replica in self._activate_all():
             if replica.consensus.rebuilding or not replica.machine.status().leases:

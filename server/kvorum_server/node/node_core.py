@@ -99,7 +99,8 @@ class NodeCore:
     """Connects a node's replicas to its write-ahead log and to the network streams of its peers and
     clients.
 
-    It is created after the log and the state are open. ``now`` is monotonic time in seconds.
+    Create it after opening the write-ahead log and the storage engine. The `now` argument of its
+    methods is monotonic time in seconds.
     """
 
     def __init__(

@@ -96,11 +96,11 @@ class ReplicaBase:
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
-        """Estimate the timestamp that the leader would have written into a log entry at an earlier
-        moment. `milliseconds` is how long ago that moment was. The estimate may be later than the
-        true value.
+        """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock
+        supplies the timestamps of log entries.
 
-        A follower adds the time since it was last known to be up to date.
+        A follower's copy of the clock lags, so a follower adds the time since it was last known to
+        be up to date. The estimate may therefore be later than the true value.
         """
         fresh_at = self.consensus.status().fresh_at
         age = self._now - fresh_at if fresh_at else 0
