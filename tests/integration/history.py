@@ -6,9 +6,10 @@ operation that raises has an unknown outcome unless its error guarantees that it
 """
 
 import asyncio
+import contextlib
 import random
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 from kvorum import AsyncClient, KvorumError, UnknownOutcome
@@ -59,7 +60,13 @@ class History:
         assert verdict.linearizable, verdict.explanation or "the search was given up"
 
 
-async def work(kv: AsyncClient, client: int, history: History, stop: asyncio.Event) -> None:
+async def work(
+    kv: AsyncClient,
+    client: int,
+    history: History,
+    stop: asyncio.Event,
+    pause: float = PAUSE_SECONDS,
+) -> None:
     """Put, get and increment a few keys until `stop` is set. Every value written is unique."""
     randomness = random.Random(client)
     number = 0
@@ -75,7 +82,26 @@ async def work(kv: AsyncClient, client: int, history: History, stop: asyncio.Eve
                 await history.record(client, Increment(counter, 1), partial(_add, kv, counter))
             case _:
                 await history.record(client, Get(key), partial(_get, kv, key))
-        await asyncio.sleep(PAUSE_SECONDS)
+        await asyncio.sleep(pause)
+
+
+@contextlib.asynccontextmanager
+async def working(
+    clients: Sequence[AsyncClient], history: History, pause: float = PAUSE_SECONDS
+) -> AsyncIterator[None]:
+    """Open `clients` and run `work` with each of them during the block."""
+    stop = asyncio.Event()
+    async with contextlib.AsyncExitStack() as stack:
+        for kv in clients:
+            await stack.enter_async_context(kv)
+        workers = [
+            asyncio.create_task(work(kv, n, history, stop, pause)) for n, kv in enumerate(clients)
+        ]
+        try:
+            yield
+        finally:
+            stop.set()
+            await asyncio.gather(*workers)
 
 
 async def _put(kv: AsyncClient, key: bytes, value: bytes) -> Outcome:

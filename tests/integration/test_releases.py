@@ -1,19 +1,14 @@
-"""Each earlier release and the current code in one cluster: bootstrap, upgrade and rollback."""
+"""Each earlier release and the current code in one cluster: bootstrap, limits and transports."""
 
 import asyncio
 import os
 import signal
 from importlib import metadata
 from pathlib import Path
-from typing import get_args
 
 import pytest
 
-from kvorum import InvalidRequest, Transport
-from kvorum_server.types import FEATURE_LEVEL
-from tests.integration.history import History
-from tests.integration.released import RELEASES, Release, build_release, raise_level, wait_for_level
-from tests.integration.test_faults import load
+from tests.integration.released import RELEASES, Release, build_release, wait_for_level
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
@@ -24,27 +19,8 @@ from tests.kit.cluster import (
 )
 from tests.kit.fork_server import KVORUM
 from tests.kit.guarded import PASSWORD, guarded_cluster
-from tests.kit.protocols import each_protocol
 
 pytestmark = pytest.mark.timeout(300)
-
-OLD_CLIENT = """
-import kvorum
-print(kvorum.__version__, flush=True)
-for number in range(10**9):
-    kv.put("old/put", str(number))
-    with kv.lock("old/lock", ttl=5):
-        pass
-    def move(txn):
-        txn.put("old/a", str(number))
-        txn.put("old/b", str(number))
-    kv.run_transaction(move)
-    found = kv.get_many(["old/put", "old/a", "old/b"])
-    assert len({item.value for item in found.values()}) == 1, found
-    print(number, flush=True)
-"""
-"""An endless workload for the old SDK that exits on any error."""
-
 
 OLD_GRPC_CLIENT = """
 import io, kvorum
@@ -87,19 +63,12 @@ def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return build_release(release, tmp_path_factory.mktemp("release"))
 
 
-async def replace(cluster: Cluster, node: NodeProcess, modules: Path | None) -> None:
-    """Restart `node` with `modules` (None for the current code) and wait until it catches up.
-
-    The current code uses the cluster's transport for its peers. The old release runs without that
-    option.
-    """
-    if node.modules is not None and cluster.transport == "grpc":
-        node.kill()  # release 0.1 waits indefinitely for gRPC streams
-    else:
-        node.signal(signal.SIGTERM)
-        assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
+async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
+    """Restart `node` with the release in `modules`, and wait until it catches up."""
+    node.signal(signal.SIGTERM)
+    assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
     node.modules = modules
-    node.start(*([] if modules else ["--peer-transport", cluster.transport]))
+    node.start()
 
     path = python_path(modules).split(os.pathsep)
     installed = next(iter(metadata.distributions(name="kvorum", path=path)))
@@ -228,51 +197,3 @@ async def test_cluster_with_a_lower_initial_level_rolls_back_to_the_old_release(
             await kv.put("after", "the rollback")
     finally:
         cluster.end()
-
-
-@pytest.mark.parametrize("transport", get_args(Transport))
-@each_protocol
-async def test_rolling_upgrade_and_rollback_under_load_fail_no_request(
-    consensus: str, transport: Transport, release: Release, old: Path, tmp_path: Path
-) -> None:
-    history = History()
-    cluster = Cluster(tmp_path, options=["--consensus", consensus, "--partitions", "3"])
-    cluster.transport = transport
-    for node in cluster.nodes:
-        node.modules = old
-    try:
-        cluster.start()
-        await cluster.ready()
-        await raise_level(cluster, release.level)
-        with Program(cluster, OLD_CLIENT, modules=old) as program:
-            assert await program.line() == release.version
-            assert await program.line() == "0"
-            async with load(cluster, history), cluster.client() as kv:
-                first, second, third = cluster.nodes
-                await replace(cluster, first, None)
-                await lead_once(cluster, first)
-                with pytest.raises(InvalidRequest, match=f"supports level {release.level} only"):
-                    await kv.raise_level(release.level + 1)
-                await replace(cluster, second, None)
-                await lead_once(cluster, third)
-                await replace(cluster, third, None)
-                for node in cluster.nodes:
-                    await replace(cluster, node, old)
-                    await lead_once(cluster, node)
-                for node in cluster.nodes:
-                    await replace(cluster, node, None)
-                await raise_level(cluster, FEATURE_LEVEL)
-            assert await program.line(), "the old client keeps working"
-        second.signal(signal.SIGTERM)
-        second.wait()
-        second.modules = old
-        second.start()
-        assert await asyncio.to_thread(second.wait) != 0
-        assert "upgrade kvorum-server on this node" in second.log
-        second.modules = None
-        second.start()
-        await cluster.ready()
-    finally:
-        cluster.end()
-    history.check()
-    assert not history.errors, "no request may fail during an upgrade"

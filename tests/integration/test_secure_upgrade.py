@@ -1,9 +1,7 @@
 """A cluster of release 0.2.0 with TLS and users is upgraded under load."""
 
 import asyncio
-import contextlib
 import signal
-from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
@@ -12,7 +10,7 @@ from kvorum import AsyncClient, InvalidRequest, PermissionDenied, Unauthenticate
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.net.tls import TlsFiles
 from kvorum_proto.wire import stream
-from tests.integration.history import History, work
+from tests.integration.history import History, working
 from tests.integration.released import RELEASES, build_release, raise_level
 from tests.integration.test_certificate_access import client_with, expect_status_error, serial_of
 from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, Program, eventually
@@ -53,20 +51,6 @@ async def upgrade(cluster: GuardedCluster, node: NodeProcess) -> None:
         return status is not None and all(one.leader and one.lag < 100 for one in status.groups)
 
     await eventually(is_back, f"{node.name} is back")
-
-
-@contextlib.asynccontextmanager
-async def working(clients: Sequence[AsyncClient], history: History) -> AsyncIterator[None]:
-    stop = asyncio.Event()
-    async with contextlib.AsyncExitStack() as stack:
-        for kv in clients:
-            await stack.enter_async_context(kv)
-        workers = [asyncio.create_task(work(kv, n, history, stop)) for n, kv in enumerate(clients)]
-        try:
-            yield
-        finally:
-            stop.set()
-            await asyncio.gather(*workers)
 
 
 async def expect_progress(root: AsyncClient, history: History, clients: int) -> None:
