@@ -174,7 +174,7 @@ class _Run:
     async def _read_keys(self) -> None:
         async with self._cluster.client(timeout=TIMEOUT_SECONDS) as kv:
             with self._timed("count the keys"):
-                await self._verify(kv, "after loading", self._keys)
+                self._verify(await kv.count(prefix=PREFIX), "after loading", self._keys)
             listed = 0
             with self._timed("list the keys"):
                 async for _ in kv.scan(prefix=PREFIX, keys_only=True):
@@ -208,8 +208,7 @@ class _Run:
                 await kv.add_member(node.name, node.address)
                 node.start()
                 await _wait_for_voters(kv, number, [self._node, *added])
-            await _make_leader(kv, node)
-            await self._verify(kv, f"on {node.name}", self._keys)
+            self._verify(await _count_on(kv, node), f"on {node.name}", self._keys)
             await _make_leader(kv, self._node)
             self._report_memory(f"of {node.name}", node)
         while added:
@@ -237,7 +236,7 @@ class _Run:
             with self._timed("first put after the restore"):
                 node.start()
                 await kv.put("writes/0", _value())
-            await self._verify(kv, "after the restore", self._keys)
+            self._verify(await kv.count(prefix=PREFIX), "after the restore", self._keys)
         _discard(node)
 
     async def _delete_half(self, kv: AsyncClient) -> None:
@@ -247,7 +246,9 @@ class _Run:
         await self._compact(kv, "the deletion")
         returned = before - _disk_bytes(self._node.data)
         self._report("space returned", 100 * returned / before, "%")
-        await self._verify(kv, "after the deletion", self._keys - self._keys // 2)
+        self._verify(
+            await kv.count(prefix=PREFIX), "after the deletion", self._keys - self._keys // 2
+        )
 
     async def _run_program(self, name: str, module: str, *arguments: str) -> None:
         """Run the Python `module` to completion, and report its peak memory under `name`."""
@@ -267,8 +268,7 @@ class _Run:
         assert process.returncode == 0, f"the {name} exited with code {process.returncode}"
         self._report(f"peak memory of the {name} process", peak, "MiB")
 
-    async def _verify(self, kv: AsyncClient, where: str, expected: int) -> None:
-        count = await kv.count(prefix=PREFIX)
+    def _verify(self, count: int, where: str, expected: int) -> None:
         assert count == expected, f"found {count} keys {where}, expected {expected}"
         self._report(f"keys {where}", count, "keys")
 
@@ -388,11 +388,21 @@ async def _wait_for_voters(kv: AsyncClient, count: int, nodes: list[NodeProcess]
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def _make_leader(kv: AsyncClient, node: NodeProcess) -> None:
-    while not any(
-        replica.group == GROUP and replica.role == "leader"
-        for replica in (await kv.status(node.address)).groups
-    ):
+async def _count_on(kv: AsyncClient, node: NodeProcess) -> int:
+    """Count the keys while `node` leads. Retry if another node took over meanwhile."""
+    while True:
+        term = await _make_leader(kv, node)
+        count = await kv.count(prefix=PREFIX)
+        if await _make_leader(kv, node) == term:
+            return count
+
+
+async def _make_leader(kv: AsyncClient, node: NodeProcess) -> int:
+    """Transfer the leadership to `node`, unless it already leads, and return its term."""
+    while True:
+        for replica in (await kv.status(node.address)).groups:
+            if replica.group == GROUP and replica.role == "leader":
+                return replica.term
         with contextlib.suppress(Unavailable):  # an election is in progress
             await kv.transfer_leadership(GROUP, node.name)
         await asyncio.sleep(POLL_SECONDS)
