@@ -82,11 +82,13 @@ def status(watch: bool) -> None:
 async def query_nodes(
     client: AsyncClient, chosen: Settings, earlier: Sequence[PeerStatus] = ()
 ) -> list[NodeView]:
-    """Query the given endpoints and all members that they report; return a `NodeView` for each.
+    """Query the status of the client's endpoints, and then of every member that they report.
 
-    The first endpoint that reports a cluster ID defines the cluster. Nodes of other clusters are
-    marked, because old nodes may still be running after a recovery. The `earlier` members are
-    queried if no endpoint reports any members.
+    Return one `NodeView` per node. If no endpoint reports any members, query the members in
+    `earlier`, which come from a previous call.
+
+    A node is marked if its cluster ID differs from the first ID that was reported. Nodes of an old
+    cluster may still be running after a recovery.
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
 
@@ -186,8 +188,10 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
-    """Yield the status of all nodes at regular intervals. Members found in one poll are queried in
-    the next, so polling continues even if the configured endpoints leave the cluster.
+    """Poll the status of all nodes at regular intervals, and yield each result.
+
+    Each poll can fall back to the members that the previous poll found. Polling therefore continues
+    even if the configured endpoints leave the cluster.
     """
     members: list[PeerStatus] = []
     while True:
@@ -277,7 +281,11 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
 
 
 def _reclaim(oldest: dict[int, int]) -> None:
-    """Make all nodes free their disk space, and print the results. `oldest` is for JSON output."""
+    """Make all nodes free the disk space of compacted history, and print the results.
+
+    `oldest` maps each compacted Raft group to its oldest remaining revision. It is printed only in
+    JSON output.
+    """
     sys.stdout.flush()
     results = call(lambda client: client.reclaim_space())
     if settings().json:

@@ -119,9 +119,9 @@ def short_cluster_id(cluster_id: bytes) -> str:
 
 
 def headline(status: NodeStatus, *places: str) -> str:
-    """Return one line with the version, cluster ID, protocol and partition count.
+    """Return a summary line with the version, cluster ID, protocol and partition count in `status`.
 
-    The strings in `places` are appended as further fields.
+    Each string in `places` is appended to the line, after a separator.
     """
     partitions = len(status.partitions)
     parts = (

@@ -182,11 +182,11 @@ async def cluster_status(
     *,
     activity: bool = False,
 ) -> ClusterStatus:
-    """Query all `endpoints` concurrently, then the other members that they report.
+    """Query the status of all `endpoints` concurrently, then of the other members that they report.
 
-    The cluster is `cluster_id`, or that of the first endpoint that has one. Nodes of other clusters
-    count as unreachable. Raises `PermissionDenied` or `Unauthenticated` if a node rejects the
-    client and none responds.
+    A node counts as unreachable if its cluster ID is not `cluster_id`. If `cluster_id` is empty,
+    use the first ID that an endpoint reports. Raise `PermissionDenied` or `Unauthenticated` if a
+    node rejects the client and no node returns its status.
     """
     auth_error: KvorumError | None = None
     nodes: dict[int, NodeStatus] = {}
