@@ -280,12 +280,16 @@ class ReclaimProgress(_message.Message):
     def __init__(self, bytes_before: _Optional[int] = ..., bytes_now: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., bytes_held: _Optional[int] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("group", "revision_min")
+    __slots__ = ("group", "revision_min", "can_confirm", "confirmation")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REVISION_MIN_FIELD_NUMBER: _ClassVar[int]
+    CAN_CONFIRM_FIELD_NUMBER: _ClassVar[int]
+    CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
     group: int
     revision_min: int
-    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ...) -> None: ...
+    can_confirm: bool
+    confirmation: bool
+    def __init__(self, group: _Optional[int] = ..., revision_min: _Optional[int] = ..., can_confirm: bool = ..., confirmation: bool = ...) -> None: ...
 
 class BackupChunk(_message.Message):
     __slots__ = ("error", "start", "items", "count", "checksum", "last", "leases")
@@ -306,9 +310,11 @@ class BackupChunk(_message.Message):
     def __init__(self, error: _Optional[_Union[_command_pb2.Error, _Mapping]] = ..., start: _Optional[_Union[BackupStart, _Mapping]] = ..., items: _Optional[bytes] = ..., count: _Optional[int] = ..., checksum: _Optional[bytes] = ..., last: bool = ..., leases: _Optional[bytes] = ...) -> None: ...
 
 class BackupStart(_message.Message):
-    __slots__ = ("header", "group")
+    __slots__ = ("header", "group", "awaits_confirmation")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    AWAITS_CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
     header: _backup_pb2.BackupHeader
     group: _backup_pb2.BackupGroup
-    def __init__(self, header: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., group: _Optional[_Union[_backup_pb2.BackupGroup, _Mapping]] = ...) -> None: ...
+    awaits_confirmation: bool
+    def __init__(self, header: _Optional[_Union[_backup_pb2.BackupHeader, _Mapping]] = ..., group: _Optional[_Union[_backup_pb2.BackupGroup, _Mapping]] = ..., awaits_confirmation: bool = ...) -> None: ...

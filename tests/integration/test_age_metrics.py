@@ -1,6 +1,7 @@
 """The ages of the last backup and of the oldest transaction, as real nodes report them."""
 
 import asyncio
+import errno
 import io
 import re
 import time
@@ -17,6 +18,13 @@ from tests.kit.shell import Shell
 PARTITIONS = 2
 BACKUP = "kvorum_group_backup_timestamp_seconds"
 TRANSACTION = "kvorum_group_oldest_transaction_age_seconds"
+
+
+class FullDisk(io.BytesIO):
+    """A buffered file whose data does not fit on the disk."""
+
+    def flush(self) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
 
 
 async def values(node: NodeProcess, metric: str) -> list[float]:
@@ -47,9 +55,11 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
 ) -> None:
     async with running_cluster(tmp_path, options=["--partitions", str(PARTITIONS)]) as cluster:
         source, *others = cluster.nodes
-        assert set(await values(source, BACKUP)) == {0}
         since = time.time()
         async with cluster.client() as kv:
+            with pytest.raises(OSError, match="No space left"):
+                await kv.backup(FullDisk(), source=source.name)
+            assert set(await values(source, BACKUP)) == {0}
             await kv.backup(io.BytesIO(), source=source.name)
         await wait_for_backup(cluster.nodes, since)
         for node in cluster.nodes:

@@ -10,6 +10,7 @@ If a node fails, the backup must restart, because no other node has a view of th
 
 import asyncio
 import contextlib
+import io
 import time
 from collections.abc import (
     AsyncIterator,
@@ -37,6 +38,7 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller
 from kvorum._io.channel import failure_of, responses
+from kvorum._io.environment import LOGGER
 from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum._types import BackupSummary, Duration
@@ -147,6 +149,7 @@ class _Backup:
         timeout: Duration | None,
     ) -> None:
         self._caller = caller
+        self._file = file
         self._writer = BackupWriter(file.write)
         self._source = source
         self._without = frozenset(without)
@@ -180,6 +183,10 @@ class _Backup:
                         _empty_replacement(group, [v.start.group for v in views.values()])
                     )
         checksum = self._writer.finish()
+        # A full disk must fail the backup before the nodes record it as complete.
+        if isinstance(self._file, io.IOBase):
+            self._file.flush()
+        await all_of(self._confirm(one) for one in views.values() if one.start.awaits_confirmation)
         return BackupSummary(
             self._cluster_id,
             self._items,
@@ -296,7 +303,8 @@ class _Backup:
         If the node rejects the request, raise the error that it returned. Raise `Unavailable` if
         the node cannot be reached.
         """
-        message = BackupRequest(group=group, revision_min=revision_min).SerializeToString()
+        request = BackupRequest(group=group, revision_min=revision_min, can_confirm=True)
+        message = request.SerializeToString()
         stream = responses(self._caller.environment.dial, endpoint, "Cluster/Backup", message)
         await stack.enter_async_context(contextlib.aclosing(stream))
         with self._translate_errors(endpoint):
@@ -313,6 +321,22 @@ class _Backup:
         with self._translate_errors(opened.endpoint):
             while not (chunk := await self._next(opened.stream)).last:
                 self._write_chunk(chunk, opened.endpoint)
+
+    async def _confirm(self, opened: _Opened) -> None:
+        """Report to the node that served `opened` that the backup file is complete."""
+        endpoint, dial = opened.endpoint, self._caller.environment.dial
+        request = BackupRequest(group=opened.start.group.group, confirmation=True)
+        stream = responses(dial, endpoint, "Cluster/Backup", request.SerializeToString())
+        try:
+            async with contextlib.aclosing(stream):
+                await self._next(stream)
+        except (StreamBroken, StopAsyncIteration, TimeoutError):
+            # The file is valid, so the caller must not discard it.
+            LOGGER.warning(
+                "the backup is complete, but %s did not record its time; monitoring reports the "
+                "previous backup until you save another one",
+                endpoint,
+            )
 
     @contextlib.contextmanager
     def _translate_errors(self, endpoint: str) -> Iterator[None]:

@@ -27,6 +27,7 @@ from kvorum_proto.wire.backup_file import checksum_of
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
+from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status
 
@@ -38,7 +39,7 @@ class BackupService:
 
     ``header`` describes the cluster, or returns None if the node has none. ``view`` is called
     between turns and returns None for a group that is not stored here. ``complete`` is called when
-    a client has received a whole group.
+    a client confirms that it has saved a group, or else when the whole group has been sent.
     """
 
     def __init__(
@@ -83,6 +84,12 @@ class BackupService:
             self._streams -= 1
 
     async def _stream(self, parsed: BackupRequest, context: ServicerContext) -> None:
+        if parsed.confirmation:
+            header = self._header()
+            if header is not None and 0 < parsed.group <= header.partitions:
+                self._complete(parsed.group)
+            await self._write(context, BackupChunk(last=True))
+            return
         opened = await self._open(parsed)
         if isinstance(opened, Error):
             await self._write(context, BackupChunk(error=opened))
@@ -90,6 +97,7 @@ class BackupService:
         header, view = opened
         with contextlib.closing(view):
             start = BackupStart(header=header, group=view.saved)
+            start.awaits_confirmation = parsed.can_confirm and header.level >= BACKUP_TIMES_LEVEL
             await self._write(context, BackupChunk(start=start))
             for part in self._slices(view.leases(with_owners=header.level >= LEASE_OWNERS_LEVEL)):
                 digest = checksum_of(part.payload)
@@ -100,7 +108,8 @@ class BackupService:
                 chunk = BackupChunk(items=part.payload, count=part.count, checksum=digest)
                 await self._write(context, chunk)
         await self._write(context, BackupChunk(last=True))
-        self._complete(parsed.group)
+        if not start.awaits_confirmation:
+            self._complete(parsed.group)
 
     def _slices(self, encoded: Iterator[bytes]) -> Iterator[Slice]:
         config = self._config

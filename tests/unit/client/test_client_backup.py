@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from kvorum import AsyncClient, Busy, KvorumError, Unavailable, WrongGroup
-from kvorum._cluster.backup import _Backup
+from kvorum._cluster.backup import _Backup, _Opened
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import BUSY, WRONG_GROUP, Error
@@ -80,7 +80,7 @@ async def test_received_chunks_are_written_as_backup_file() -> None:
     assert (count.leases, count.items) == (1, 1)
     assert contents.header.created_ms
     assert [items for items, _ in seen] == [0, 1]
-    assert node.requests == [BackupRequest(group=1, revision_min=7)]
+    assert node.requests == [BackupRequest(group=1, revision_min=7, can_confirm=True)]
 
 
 @pytest.mark.parametrize(
@@ -104,6 +104,17 @@ async def test_failed_or_invalid_backup_stream_raises(
 ) -> None:
     with pytest.raises(error, match=message):
         await save(RogueNode(messages))
+
+
+async def test_failed_confirmation_is_logged_and_does_not_fail_the_backup(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    node = RogueNode([])
+    async with listening({"Cluster/Backup": node.backup}) as address, AsyncClient(address) as kv:
+        saving = _Backup(kv._caller, io.BytesIO(), "", (), None, None)
+        await saving._confirm(_Opened(address, aiter(asyncio.StreamReader()), START.start))
+    assert node.requests == [BackupRequest(group=1, confirmation=True)]
+    assert f"{address} did not record its time" in caplog.text
 
 
 async def test_backup_from_silent_node_times_out() -> None:

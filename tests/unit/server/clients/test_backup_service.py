@@ -30,11 +30,12 @@ class Node:
         self.header: BackupHeader | None = HEADER
         self.failures: list[BaseException] = []
         self.views: list[GroupView] = []
+        self.completed: list[int] = []
         self.backups = BackupService(
             config=config,
             header=lambda: self.header,
             view=self.view,
-            complete=lambda group: None,
+            complete=self.completed.append,
             fail=self.failures.append,
         )
 
@@ -86,6 +87,31 @@ async def test_stream_has_header_item_chunks_and_end_marker() -> None:
     assert [(item.key, item.value) for item in items] == [
         (b"k%03d" % number, b"v%d" % number) for number in range(7)
     ]
+
+
+@pytest.mark.parametrize(
+    ("level", "can_confirm", "awaits"), [(5, True, True), (5, False, False), (4, True, False)]
+)
+async def test_backup_is_complete_when_sent_unless_a_confirmation_is_awaited(
+    level: int, can_confirm: bool, awaits: bool
+) -> None:
+    node, context = Node(), Context()
+    node.header = BackupHeader(partitions=1, level=level)
+    request = BackupRequest(group=1, can_confirm=can_confirm)
+    await node.backups.serve(request.SerializeToString(), checked(context))
+    assert chunks(context)[0].start.awaits_confirmation == awaits
+    assert node.completed == ([] if awaits else [1])
+
+
+@pytest.mark.parametrize(("group", "completed"), [(1, [1]), (0, []), (2, [])])
+async def test_confirmation_completes_only_existing_partitions(
+    group: int, completed: list[int]
+) -> None:
+    node, context = Node(), Context()
+    request = BackupRequest(group=group, confirmation=True)
+    await node.backups.serve(request.SerializeToString(), checked(context))
+    assert chunks(context) == [BackupChunk(last=True)]
+    assert node.completed == completed
 
 
 async def test_writes_during_backup_are_excluded() -> None:
