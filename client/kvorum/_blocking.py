@@ -228,10 +228,12 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
 
 
 class _Block:
-    """Tracks whether a `with` block on a blocking wrapper has been entered and exited.
+    """The state of one `with` statement in the synchronous client API: whether the statement has
+    been entered, and whether it has been exited.
 
-    This ensures that the wrapped object's `__aexit__` runs exactly once, even if a signal
-    interrupts the block.
+    The synchronous API implements `with` by running the `__aenter__` and `__aexit__` methods of an
+    async context manager on a background thread. This state ensures that `__aexit__` runs exactly
+    once, even if a signal such as Ctrl-C interrupts the statement.
     """
 
     __slots__ = ("dropped", "has_entered", "has_left", "where")

@@ -219,7 +219,12 @@ class Write:
 
 @dataclass(slots=True)
 class Reply:
-    """Encoded Results for one client connection and group, in the order of ``ids``."""
+    """The results of a batch of requests that one client connection sent to one Raft group.
+
+    ``results[i]`` is the serialized ``Result`` message for the request whose id is ``ids[i]``.
+    ``term``, ``log_time`` and ``revision`` report the group's Raft term, clock (ms) and key-value
+    revision to the client.
+    """
 
     connection: int
     group: GroupId

@@ -386,7 +386,10 @@ def _scan(statement: Statement) -> Operation:
     start, end, prefix = bounds
     limit = statement.take_integer("the limit") if statement.take_keyword("limit") else 0
     if not 0 <= limit < 1 << 32:
-        raise statement.error(f"the limit is {limit}; it must be from 1 to {(1 << 32) - 1}")
+        raise statement.error(
+            f"invalid 'limit' in a scan statement: the limit is {limit}; it must be from 1 to "
+            f"{(1 << 32) - 1}, or omit 'limit' to scan without one"
+        )
     return Scan(
         start=start,
         end=end,

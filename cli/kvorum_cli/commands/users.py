@@ -383,10 +383,14 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise Stop if it is unsafe to enable authentication.
+    """Check that ``kvorum auth enable`` is safe to run. If not, raise `Stop`, which ends the
+    command with an error message.
 
-    It is unsafe if the user who runs this command would be locked out, or if other users would gain
-    permissions.
+    The command is unsafe if the user who runs it would be locked out afterwards.
+
+    `admin` is the user named by the ``--admin`` option, or None. That option grants all permissions
+    to the admin role, so it is unsafe if other users already have that role and would gain
+    permissions through it. With that option, every node must also be reachable and require TLS.
     """
     accounts = await client.accounts()
     if admin is not None:

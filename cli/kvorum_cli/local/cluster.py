@@ -288,11 +288,13 @@ class LocalCluster:
         return [node for node in self.manifest.nodes if node.name in processes]
 
     def processes(self) -> dict[str, set[int]]:
-        """Return the PIDs of each running node, by node name. Also reap exited child processes.
+        """Return a mapping from the name of each running node of the local cluster to its process
+        IDs. Also reap child processes that have exited.
 
-        A node that was started twice briefly has two PIDs. Nodes are recognized by their command
-        lines. Children of this process are also recognized by PID, because a process that has just
-        started may not show its command line yet.
+        A node normally has one process. If it was started twice, it has two until one of them
+        exits. The processes are found by searching the command lines of this machine's processes.
+        Children of the current process are also found by their recorded PID, because the command
+        line of a new process may not be visible yet.
         """
         alive = {child.pid for child in self._children if child.poll() is None}
         lines = command_lines()

@@ -31,8 +31,12 @@ class Leases:
         """The ids, in the source, of the leases that are being renewed."""
 
     async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Copy the leases of `entries`, and return the entries as the destination should store
-        them. An entry whose lease has ended in the source becomes a deletion.
+        """Convert `entries`, key-value pairs read from the source cluster, into the writes that
+        ``kvorum mirror`` makes in the destination cluster, and return those writes.
+
+        If a key is attached to a lease, first create a copy of that lease in the destination,
+        unless one exists. The returned entry refers to the copy. If the lease has already expired
+        or been revoked in the source, the returned entry deletes the key instead.
         """
         new = {entry.lease for entry in entries if entry.lease} - self.held
         async with asyncio.TaskGroup() as group:

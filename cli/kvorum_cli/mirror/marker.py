@@ -49,7 +49,11 @@ class Marker(NamedTuple):
     """The revision of the destination that wrote the marker; not part of the stored value."""
 
     def encode(self) -> bytes:
-        """Return this record as JSON, to be stored in the destination cluster."""
+        """Serialize this marker, the progress record of ``kvorum mirror``, as JSON. The mirror
+        stores the result under a bookkeeping key in the cluster to which it copies keys.
+
+        The `revision` field is omitted, because the cluster assigns it when that key is written.
+        """
         return json.dumps(dict(zip(self._fields[:-1], self, strict=False))).encode()
 
     @classmethod

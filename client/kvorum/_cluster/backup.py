@@ -388,9 +388,10 @@ class _Backup:
 
 def _empty_replacement(group: int, others: Sequence[BackupGroup]) -> BackupGroup:
     """Return a backup record for an empty partition, to replace a partition whose data is lost.
-    `group` is the lost partition's number. `others` are the records of the saved partitions.
+    `group` is the lost partition's number.
 
-    Its last position is unknown, so it continues from the highest position of the other groups.
+    The lost partition's revision, Raft log index, term and clock are unknown. Each is set to the
+    highest value in `others`, the records of the partitions that were saved.
 
     >>> others = [BackupGroup(revision=7, index=1), BackupGroup(revision=3, index=9)]
     >>> beyond = _empty_replacement(2, others)

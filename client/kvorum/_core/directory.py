@@ -285,9 +285,12 @@ class Directory:
         return True
 
     def _rotate(self, route: Route, link: Link, now: float) -> None:
-        """Direct the stale reads queued in `route` to the next usable replica.
+        """Switch the request queue `route` to the next node that may have a replica of its Raft
+        group. This is for queues of stale reads, which any replica may serve, not only the leader.
 
-        Replicas are chosen in round-robin order, starting after the connection `link`.
+        `link` is the connection to the node that was tried last. The other nodes are considered in
+        round-robin order, skipping those to which the client cannot connect now. If no node
+        qualifies, `route` is unchanged.
         """
         links = list(self._links.values())
         after = links.index(link) + 1

@@ -444,9 +444,13 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue a request to open a client session, unless one is already pending. A session lets
-        the cluster detect retried writes. The request is put at the front of the write queue in
-        `route`.
+        """Queue a request that opens a client session with a Raft group, unless such a request is
+        already pending. The group uses the session to detect retried writes and apply them only
+        once.
+
+        `route` holds the client's request queues for that group. The new request goes to the front
+        of the write queue. `waiting` is the write that needs the session; the new request gets its
+        deadline.
         """
         if route.opening is not None:
             return

@@ -241,10 +241,11 @@ class Watch:
         return True
 
     def _read(self) -> Event | None:
-        """Remove and return the next event of this watch that is ready for the application, or None
-        if none is ready. Does not wait. Thread-safe.
+        """Remove and return the next event from this watch's buffer of fetched events, or return
+        None if that buffer is empty. Does not block. Thread-safe.
 
-        Events become ready through `_take`.
+        After a None result, the caller awaits the `_take` method, which refills the buffer with
+        events received from the server.
         """
         return None if self._reader is None else self._reader.read()
 

@@ -35,11 +35,18 @@ BUSY_RETRY_MS = 10_000
 
 
 class BackupService:
-    """The handler of ``Cluster.Backup``. Runs on the node's event loop.
+    """Serves the ``Cluster.Backup`` RPC, which streams the data of one partition to a client. Runs
+    on the node's event loop.
 
-    ``header`` describes the cluster, or returns None if the node has none. ``view`` is called
-    between turns and returns None for a group that is not stored here. ``complete`` is called when
-    a client confirms that it has saved a group, or else when the whole group has been sent.
+    The constructor takes these callbacks:
+
+    - `header` returns the backup header that describes the cluster, or None if the node has not
+      joined a cluster.
+    - `view` returns a read-only snapshot of a partition, or None if this node has no usable replica
+      of it. It is never called while the node is processing a batch of events.
+    - `complete` is called with the partition's number when the client confirms that it has saved
+      the backup. If no confirmation is expected, it is called when all data has been sent.
+    - `fail` stops the node after an unexpected exception.
     """
 
     def __init__(

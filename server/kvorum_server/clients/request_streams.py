@@ -88,10 +88,12 @@ class RequestStream(ClientStream[Reply]):
             self.close()
 
     def frames(self) -> list[bytes]:
-        """Remove the queued replies, and return them encoded as frames for the client. A frame has
-        at most about FRAME_BYTES_MAX bytes, unless a single result is larger.
+        """Remove the replies that are queued for this client, and return them as serialized stream
+        messages (frames). A frame has at most about FRAME_BYTES_MAX bytes, unless a single result
+        is larger.
 
-        The hello is sent first, and again when members or leaders change. Otherwise a long-lived
+        A ``ServerHello`` frame, which lists the cluster's members and leaders, precedes the replies
+        on the first call and whenever that list has changed. Without these updates, a long-lived
         client would know no valid address after all nodes have been replaced.
         """
         fits = self.waiting_bytes < FRAME_BYTES_MAX

@@ -208,14 +208,16 @@ class ConsensusCore:
 
     @property
     def log_time(self) -> int:
-        """The Raft group's clock, in milliseconds. It advances even without writes.
+        """The current time on the Raft group's logical clock, in milliseconds. The leader advances
+        this clock, even without writes, and timestamps new log entries with it.
 
-        On the leader, this is the timestamp for a new log entry. On another replica, it is the time
-        from which that replica would continue if it were elected.
+        On the leader, the value is the timestamp for the next entry. On any other replica, it is
+        the value at which that replica would resume the clock if it became leader: the timestamp of
+        its last log entry, or the time in the leader's latest heartbeat if that is later.
 
-        A follower takes the time from the leader's heartbeats, but only if its log ends with an
-        entry of that leader's term. Otherwise the log may hold entries from another leader, whose
-        clock may have been behind. Those entries would appear older than they are.
+        The heartbeat's time is used only if the same leader wrote the replica's last entry. An
+        entry from another leader may have a timestamp from a clock that was behind, so it would
+        appear older than it is.
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)

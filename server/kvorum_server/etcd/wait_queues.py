@@ -174,8 +174,12 @@ class WaitQueues:
         return candidate
 
     async def _leave(self, context: Context, joined: Candidate) -> None:
-        """Delete a client's key from the wait queue of a lock or an election, after the client's
-        call has failed. `joined` describes the key as that call wrote it.
+        """Withdraw a client from the queue for a lock or an election, after its etcd ``Lock`` or
+        ``Campaign`` request has failed or been cancelled.
+
+        Each client in the queue is represented by a key, which this method deletes. `joined` holds
+        that key and the revision at which the request wrote it. The key is kept if the client
+        already held the lock before the request, or if a retry has written the key again since.
         """
         if not joined.predecessor and joined.create_revision < joined.revision:
             return  # an earlier call has made this lease the owner

@@ -127,8 +127,10 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _forward(self, error: wire.Error) -> None:
-        """Retry the request through the client library, which can reach other nodes. `error` is the
-        failure that this node's replica returned.
+        """Forward this gRPC call's request to another node, because the replica on this node could
+        not serve it. `error` is that replica's rejection, for example "not the leader".
+
+        The node forwards the request with an embedded kvorum client, which chooses the target node.
         """
 
     def _is_ready(self, caller: Caller) -> bool:
@@ -152,8 +154,9 @@ class DirectCall(ABC):
             self.set_exception(error)
 
     def half_closed(self) -> None:  # noqa: B027 - optional
-        """Do nothing when the client finishes sending. ``CallHandler`` requires this method, but it
-        is called only for streaming requests.
+        """Do nothing. The gRPC server calls this method when a client ends its stream of request
+        messages, which never happens for the unary (single-request) calls that this class serves.
+        The method exists only to complete the ``CallHandler`` interface.
         """
 
     def writable(self) -> None:  # noqa: B027 - optional

@@ -129,8 +129,11 @@ class WatchCall:
         self._is_quiet = True
 
     def can_accept(self, size: int) -> bool:
-        """Return whether `size` bytes of watch events can be sent to the client now. If not, wake
-        the task that serves this watch, so that it waits until sending is possible.
+        """Return whether the client's stream has buffer space for `size` more bytes of watch
+        events.
+
+        If it does not, also signal :meth:`run` to pause the watch. That method resumes the watch
+        when the client has read enough data to free the space.
         """
         if self._output.can_send(size):
             return True

@@ -158,8 +158,12 @@ class LeaseTable:
     # --- Entries and transactions ---
 
     def begin_entry(self, index: int, stamp: int, id_offset: int = 0) -> None:
-        """Prepare to apply the log entry at `index`, whose timestamp is `stamp` (ms). `id_offset`
-        is added to the lease ids that the table chooses.
+        """Prepare this table of leases for the changes of one Raft log entry. Call ``finish_entry``
+        after making them.
+
+        `index` is the entry's log index, and `stamp` is its timestamp in milliseconds. If the entry
+        creates a lease without specifying an id, the id is computed from `index` plus `id_offset`.
+        The offset depends on the partition, so that partitions do not generate the same ids.
         """
         assert not self._changed, "the previous entry is not finished"
         self.stamp = stamp

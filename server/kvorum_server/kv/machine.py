@@ -327,11 +327,12 @@ class KvMachine:
         return results
 
     def _with_range_limit(self, result: Result) -> Result:
-        """Append the configured ``range_keys_max`` limit to the error message in `result` if it is
-        a RANGE_TOO_LARGE error. Return `result` in either case.
+        """Return `result`. If it is a RANGE_TOO_LARGE error, first append the value of the
+        ``range_keys_max`` setting to its message, so that the client learns the limit.
 
-        Sessions store the result without it, because stored results must be identical across
-        releases.
+        Only the response to the client gets this addition. The copy of the result that is stored to
+        answer retries keeps the original message, because replicas that run different releases must
+        store identical bytes.
         """
         if result.error.code == ErrorCode.RANGE_TOO_LARGE:
             result.error.message += f"; range_keys_max is {self._config.range_keys_max}"

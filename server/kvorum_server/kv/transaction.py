@@ -368,11 +368,17 @@ class Transactions:
         return COMMITTED
 
     def recover(self, recover: Recover, result: Result, _: Budget) -> None:
-        """Look up the outcome of the transaction ``recover.transaction``, and write it to `result`.
-        The outcome is PENDING if the transaction may still commit.
+        """Apply a ``Recover`` command, which queries whether a transaction across several
+        partitions has committed or aborted. Write the outcome to `result`: PENDING if the
+        transaction may still commit, or FORGOTTEN if this partition has no record from which to
+        determine it.
 
-        In three-phase commit, any participant may know the outcome. This is a command and not a
-        query because its entry advances log time.
+        Any participating partition can be queried, because in three-phase commit any of them may
+        know the outcome.
+
+        The query goes through the Raft log although it looks like a read. The timestamp of its log
+        entry advances the partition's clock, which determines whether the transaction has timed
+        out.
         """
         identity = recover.transaction
         if self.level < 2:

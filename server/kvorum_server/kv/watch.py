@@ -253,8 +253,11 @@ class GroupWatches:
         return bool(self._positions) and self._positions[0] < changes.next_position
 
     def too_old(self, changes: Changes) -> list[GroupWatch]:
-        """Pause and return the watches that have fallen too far behind: compaction has deleted
-        events that they have not received. These watches cannot resume.
+        """Stop delivering events to the watches that have fallen too far behind, and return those
+        watches so that the caller can end them with an error.
+
+        `changes` is the partition's history of key changes. A watch is too far behind if compaction
+        has already deleted a part of that history that the watch has not received.
         """
         ended: list[GroupWatch] = []
         count = bisect_left(self._positions, (changes.oldest_revision, 0))

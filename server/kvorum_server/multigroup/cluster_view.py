@@ -32,10 +32,13 @@ class ClusterView:
         return None if replica is None or replica.consensus.rebuilding else self._last_known()
 
     def _last_known(self) -> CatalogMachine | None:
-        """Return this node's copy of the catalog (the cluster's metadata), even if it is out of
-        date because it is being rebuilt. Return None if the node has no copy.
+        """Return this node's copy of the catalog (the cluster's metadata), or None if it has no
+        copy. The copy may be out of date, for example while the node is restoring it from other
+        nodes.
 
-        Stale addresses are better than none, and every node supports an older feature level.
+        An outdated copy is good enough for two uses. Old member addresses are more useful than
+        none. An old feature level (the version of the cluster's data formats) is safe, because
+        every node can still read the older formats.
         """
         replica = self._replicas.get(CATALOG_GROUP)
         if replica is None:

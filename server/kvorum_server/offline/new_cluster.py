@@ -95,7 +95,8 @@ def force_new_cluster(
     report = verify(data, lambda what, done, count: None)
     if not report.is_clean:
         raise ToolError(
-            f"{data} is damaged ({report.findings.kept[0].line()}): choose another survivor, or "
+            f"{data} is damaged ({report.findings.kept[0].line()}): choose another surviving "
+            "node of the old cluster and run this command on its data directory, or "
             "restore a backup; 'kvorum-server verify' lists the damage"
         )
     with stopped_node(data) as (disk, check):

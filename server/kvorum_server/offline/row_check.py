@@ -444,7 +444,7 @@ class RowCheck:
         if current is None or VERSION.unpack_from(current)[3] != lease:
             raise InvalidRow(
                 f"lease {lease} lists a key as attached, but that key is missing or has a "
-                "different lease"
+                "different lease, so this node's stored keys and leases contradict each other"
             )
 
     def _prepared(self, rest: bytes, row: bytes) -> None:

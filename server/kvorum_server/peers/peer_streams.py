@@ -653,11 +653,14 @@ class PeerStreams:
             self._post(Received(identity, envelopes))
 
     def _adopt_bootstrap(self, bootstrap: Bootstrap, members: Sequence[InitialMember]) -> None:
-        """Join the cluster that a peer has announced. `bootstrap` holds that cluster's initial
-        members and settings.
+        """Make this new node a member of the cluster that another node has described in a message.
 
-        Do nothing if this node already has a cluster, is configured for another one, or is listed
-        neither in `bootstrap` nor in `members`.
+        `bootstrap` is the record of that cluster's creation: its id, initial members and settings.
+        `members` lists its current members, and is sent only to a node that joins an existing
+        cluster.
+
+        Do nothing if this node already belongs to a cluster, if its ``--initial-cluster`` option
+        describes a different cluster, or if it is neither an initial nor a current member.
         """
         own = self._member.introduction()
         is_ours = own.joining or bootstrap.initial_cluster_hash == own.initial_cluster_hash

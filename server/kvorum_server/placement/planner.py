@@ -71,19 +71,24 @@ def next_changes(
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
-    """Return the next commands that move replicas to their target nodes. `targets` lists those
-    nodes for each Raft group.
+    """Plan the next step of rebalancing: return commands that move replicas between nodes.
 
-    At most `moves_max` groups have a move in progress at a time. Groups with a replica on a node
-    that is not in `nodes` move first. A move in progress is changed only if one of its target nodes
-    has become unusable. A group without a connected quorum is skipped, and does not count towards
-    `moves_max`.
+    `roster` is the cluster's membership and its current assignment of replicas to nodes. `targets`
+    is the desired assignment: the nodes for each Raft group. `nodes` are the nodes that may hold
+    replicas, and `connected` are the ids of the nodes that are reachable now.
 
-    No command removes a replica without naming a replacement. The group keeps the old replica until
-    the new one has caught up.
+    The plan follows these rules:
 
-    This function keeps no state, so a new leader can continue from `roster`. Each command names the
-    version of the assignment that it changes, so only one of two competing commands takes effect.
+    - At most `moves_max` groups move replicas at the same time.
+    - Groups with a replica on a node outside `nodes` move first.
+    - A move in progress is changed only if one of its destination nodes has become unusable.
+    - A group without a reachable majority is skipped, and does not count towards `moves_max`.
+    - A replica is removed only together with a replacement, and stays until the replacement has
+      caught up.
+
+    The function keeps no state, so planning can continue on another node after a leader change.
+    Each command carries the version of the assignment that it changes, so only one of two competing
+    commands takes effect.
     """
     possible = {node.identity for node in nodes}
     learners = [

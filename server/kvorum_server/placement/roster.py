@@ -230,10 +230,14 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """Add the new member `identity` to `placement`, the list of nodes that should hold a
-        replica of one group.
+        """Assign a replica of one Raft group to the node `identity`, which is joining the cluster.
 
-        A replacement node gets one only if the member `old` had one.
+        `placement` lists the nodes that should hold the group's replicas; its version becomes
+        `version`. `expected` is the record of the request to add the node, and specifies whether
+        the node is a non-voting learner.
+
+        `old` is the member that the node replaces, or None. A replacement gets a replica only if
+        `old` has one in this group, and votes only if `old` does.
         """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner

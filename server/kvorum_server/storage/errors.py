@@ -121,7 +121,10 @@ class DiskFailure(StorageError):
     """A log write or sync failed. The disk's contents are unknown, so the process must stop."""
 
     def __init__(self, problem: str, reason: str) -> None:
-        super().__init__(f"{problem}: {reason}; the node stops")
+        super().__init__(
+            f"{problem}: {reason}; the node stops; check the disk and the permissions of the data "
+            "directory, then restart the node"
+        )
 
 
 class EngineDamage(StorageError):

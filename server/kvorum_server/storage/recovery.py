@@ -207,7 +207,8 @@ class LogReader:
                     segment_name(missing),
                     0,
                     "the segment is missing: this file was at the end of the write-ahead log, "
-                    "but no longer exists in the log directory",
+                    "but no longer exists in the log directory, so the node may have lost its "
+                    "most recent writes",
                 )
             self._check_claims()
             opened.pop_all()

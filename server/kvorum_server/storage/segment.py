@@ -118,7 +118,10 @@ def check_prefix(data: bytes, number: int) -> None:
     """
     start, checksum = data[: _PREFIX.size], data[_PREFIX.size : PREFIX_BYTES]
     if checksum != _CRC.pack(extend(0, start)) or not start.startswith(_MAGIC):
-        raise CorruptRecord("the file does not start with a valid log segment header")
+        raise CorruptRecord(
+            "the file does not start with a valid log segment header, so it is corrupt or is not "
+            "a write-ahead log file"
+        )
     _, version, found_number, size_bytes = _PREFIX.unpack(start)
     if version > FORMAT:
         raise NewerFormat(segment_name(number), version, FORMAT)

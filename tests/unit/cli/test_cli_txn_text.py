@@ -163,7 +163,9 @@ def test_crlf_and_quoted_heading_word_are_accepted() -> None:
         ("then\n delete prefix", 2,
          "incomplete statement: the prefix is missing at the end of the line"),
         ("then\n scan a", 2, "scan must be followed by 'prefix ...' or 'from ... to ...'"),
-        ("then\n scan prefix a limit -1", 2, "the limit is -1; it must be from 1 to 4294967295"),
+        ("then\n scan prefix a limit -1", 2,
+         "invalid 'limit' in a scan statement: the limit is -1; it must be from 1 to 4294967295, "
+         "or omit 'limit' to scan without one"),
         ("then\n incr a by one", 2, "the number is 'one', but must be an integer"),
         ('then\n put a "b', 2, "unbalanced quotes at '\"b'; put quotes around the whole word, "
          'and write \\" for a quote inside it'),

@@ -92,11 +92,13 @@ class RequestBudget:
 
 
 class ReplyBudget:
-    """Limits the memory for the replies that a node has not sent yet, on all protocols.
+    """Limits the memory that a node uses for responses that it has not yet sent to its clients.
 
-    Once the HTTP/2 connections have ``limit`` unsent bytes in total, large replies and streamed
-    messages must wait. Replies that cannot wait are still queued. If the total exceeds twice
-    ``limit``, a connection is closed.
+    ``limit`` is the number of unsent bytes that all HTTP/2 connections together may hold. At that
+    limit, large responses and stream messages are delayed, and other responses are still queued.
+    Above twice the limit, the server closes the HTTP/2 connection that has the most unsent bytes.
+
+    Unsent bytes on connections that use kvorum's own TCP protocol lower ``limit``.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
@@ -123,8 +125,8 @@ class ReplyBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the node's unsent replies use more than twice their memory limit. If so, a
-        connection must be closed.
+        """Whether the responses that are not yet sent to clients use more than twice their memory
+        limit. If so, the server must close the HTTP/2 connection that has the most unsent bytes.
         """
         return self.unsent_bytes > 2 * self.limit
 
