@@ -31,13 +31,16 @@ from kvorum_server.kv.group_view import (
     restored_leases,
     restored_meta,
 )
+from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.errors import EngineDamage
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import MetaRow, rows_format
+from kvorum_server.storage.rows import MetaRow, Table, rows_format
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 
 FLUSH_BYTES = 64 * MIB
 """The amount of row data to buffer in memory between flushes."""
+HELD_ROWS_MAX = 200_000
+"""The number of rows that may wait for their own flush, separately from large values."""
 PROGRESS_BYTES = 4 * MIB
 
 Report = Callable[[int, int], None]
@@ -91,6 +94,8 @@ class BackupLoader:
         self._is_same = self._partitions == reader.header.partitions
         """Whether the number of partitions is unchanged, so that every key keeps its group."""
         self._unflushed_bytes = 0
+        self._small_rows: dict[bytes, bytes | None] = {}
+        """The rows for the next flush, except for large values."""
         self._reported_bytes = 0
         self._items = 0
         self._last_key = b""
@@ -108,6 +113,7 @@ class BackupLoader:
         try:
             with contextlib.closing(RocksEngine(self._path, Config())) as engine:
                 self._load(engine)
+                self._flush(engine)
                 self._finish_groups(engine)
                 engine.flush()
         except EngineDamage as error:
@@ -170,12 +176,29 @@ class BackupLoader:
         for group, its_items in self._spread(saved.group, items).items():
             restored = self.groups[group]
             if restored.replica is not None:
-                engine.write(restored_items(restored.space, its_items, self._reader.header.level))
+                level = self._reader.header.level
+                self._write(engine, restored_items(restored.space, its_items, level))
                 self._items += len(its_items)
         self._unflushed_bytes += len(block.payload)
-        if self._unflushed_bytes >= FLUSH_BYTES:
-            engine.flush()
-            self._unflushed_bytes = 0
+        if self._unflushed_bytes >= FLUSH_BYTES or len(self._small_rows) >= HELD_ROWS_MAX:
+            self._flush(engine)
+
+    def _write(self, engine: RocksEngine, rows: dict[bytes, bytes | None]) -> None:
+        large = {key: rows.pop(key) for key in list(rows) if key[SPACE_BYTES] == Table.LARGE}
+        if not large and not self._small_rows:
+            engine.write(rows)
+            return
+        # Large values and keys are in different tables. A file with both would overlap every other
+        # file, and RocksDB would have to rewrite all of them before the node could accept writes.
+        engine.write(large)
+        self._small_rows.update(rows)
+
+    def _flush(self, engine: RocksEngine) -> None:
+        engine.flush()
+        engine.write(self._small_rows)
+        engine.flush()
+        self._small_rows.clear()
+        self._unflushed_bytes = 0
 
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]

@@ -40,6 +40,7 @@ from kvorum_server.storage.filedisk import FileDisk
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.recovery import Recovered
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import Table
 from kvorum_server.storage.wal import WriteAheadLog
 from kvorum_server.types import FEATURE_LEVEL
 
@@ -469,3 +470,16 @@ def test_restored_leases_keep_only_owners_that_the_cluster_knows(
         (space,) = engine.spaces()
         table = LeaseTable(space, Overlay(engine), Config())
         assert (len(table), table.owners.by_user) == (2, owners)
+
+
+def test_large_values_are_restored_into_files_without_their_keys(tmp_path: Path) -> None:
+    """A file with both would overlap all others, so a large restore would need a full rewrite."""
+    items = [item._replace(value=bytes(2000)) for item in ITEMS]
+    file_of(tmp_path / "a.kvb", items, level=5)
+    restore(wanted(tmp_path), quiet)
+    with contextlib.closing(
+        RocksEngine(tmp_path / "n1" / "state", Config(), read_only=True)
+    ) as engine:
+        tables = {(one["start_key"][4], one["end_key"][4]) for one in engine._database.live_files()}
+    assert (Table.LARGE, Table.LARGE) in tables
+    assert opened(tmp_path / "n1")[2] == items
