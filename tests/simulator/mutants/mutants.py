@@ -98,7 +98,7 @@ MUTANTS = (
         agreement.keep_a_conflicting_log_behind_a_snapshot,
         "openraft 674e78aa",
         profiles.frequent_snapshots,
-        hint=4,
+        hint=7,
     ),
     # Commit counting
     Mutant(agreement.leader_counts_itself_before_sync, "etcd#14370", profiles.power_losses),
