@@ -142,14 +142,18 @@ class Operations:
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
         to_delete: list[tuple[bytes, bytes]] = []
-        next_key = b""
+        next_key, scanned_bytes = b"", 0
         for key, version in versions.scan(delete.key, delete.range_end, values=delete.previous):
-            if len(to_delete) == budget.keys_left or (
-                delete.previous and not budget.take(len(key) + len(version))
+            if (
+                len(to_delete) == budget.keys_left
+                # The scan reads large values that were written below feature level 5.
+                or 0 < bytes_max <= scanned_bytes
+                or (delete.previous and not budget.take(len(key) + len(version)))
             ):
                 next_key = key
                 break
             to_delete.append((key, version))
+            scanned_bytes += len(version)
         if next_key and delete.atomic:
             raise Rejection(
                 ErrorCode.RANGE_TOO_LARGE,

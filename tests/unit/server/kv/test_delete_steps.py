@@ -1,10 +1,13 @@
 """Deleting large values does a bounded amount of work per command."""
 
+from collections.abc import Iterator
+
 import pytest
 
 from kvorum_proto.command_pb2 import Delete, DeleteRange, Operation, Submission, Txn
 from kvorum_server.config import KIB
 from kvorum_server.kv.operations import DELETE_STEP_BYTES, DELETE_STEP_LEVEL
+from kvorum_server.storage.memory import MemoryEngine
 from tests.unit.server.kv.kv_harness import Harness
 
 VALUE = bytes(DELETE_STEP_BYTES // 8)
@@ -27,6 +30,29 @@ def test_range_deletion_stops_at_the_byte_limit_and_continues_from_next_key() ->
     rest = DeleteRange(key=first.next_key, range_end=RANGE.range_end)
     second = harness.do(Submission(delete_range=rest)).delete_range
     assert (second.deleted, second.next_key) == (2, b"")
+
+
+class ScanCountingEngine(MemoryEngine):
+    """An engine that counts the bytes that its scans read."""
+
+    scanned_bytes = 0
+
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator:
+        for key, row in super().scan(start, end, reverse=reverse):
+            self.scanned_bytes += len(row)
+            yield key, row
+
+
+def test_step_does_not_read_all_values_that_predate_the_level() -> None:
+    engine = ScanCountingEngine()
+    harness = Harness(engine=engine)
+    harness.level = DELETE_STEP_LEVEL - 1
+    for number in range(10, 24):
+        harness.put(b"%d" % number, VALUE)
+    harness.level, engine.scanned_bytes = DELETE_STEP_LEVEL, 0
+    step = harness.do(Submission(delete_range=RANGE)).delete_range
+    assert (step.deleted, step.next_key) == (8, b"18")
+    assert DELETE_STEP_BYTES < engine.scanned_bytes < DELETE_STEP_BYTES + 2 * len(VALUE)
 
 
 @pytest.mark.parametrize(
