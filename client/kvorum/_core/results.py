@@ -247,12 +247,14 @@ DONE: Decoder[None] = Decoder("done", lambda result: None)
 GET_AT: Decoder[tuple[int, Item | None]] = Decoder(
     "get", lambda result: (result.get.revision, _get(result))
 )
-VALIDATED: Decoder[None] = Decoder("done", lambda result: None, waits_for_locks=False)
+VALIDATED: Decoder[None] = Decoder(
+    "done", lambda result: None, waits_for_locks=False, request="transaction"
+)
 PREPARED: Decoder[wire.TransactionOutcome] = Decoder(
-    "done", lambda result: wire.PENDING, waits_for_locks=False
+    "done", lambda result: wire.PENDING, waits_for_locks=False, request="transaction"
 )
 DECIDED: Decoder[wire.TransactionOutcome] = Decoder(
-    "decide", lambda result: result.decide.outcome, waits_for_locks=False
+    "decide", lambda result: result.decide.outcome, waits_for_locks=False, request="transaction"
 )
 RECOVERED: Decoder[wire.TransactionOutcome] = Decoder(
     "recover", lambda result: result.recover.outcome

@@ -4,7 +4,7 @@ import pytest
 
 from kvorum._core.call import CommandCall, Outcome, QueryCall, failure_at_deadline
 from kvorum._core.link import Link, LinkState, backoff
-from kvorum._core.results import GET, PUT
+from kvorum._core.results import DECIDED, GET, PREPARED, PUT, VALIDATED, Decoder
 from kvorum._core.route import Route
 from kvorum._core.session import ClientSession
 from kvorum._errors import Busy, DeadlineExceeded, KvorumError, Unavailable, UnknownOutcome
@@ -73,6 +73,14 @@ def test_last_rejection_determines_deadline_error() -> None:
     error = failure_at_deadline(call, "n1:1 connected", True)
     assert type(error) is Busy
     assert "too much to do" in str(error)
+
+
+@pytest.mark.parametrize("decoder", [VALIDATED, PREPARED, DECIDED])
+def test_deadline_error_of_a_commit_step_names_the_transaction(decoder: Decoder) -> None:
+    call = QueryCall(Route(1, any_replica=False), wire.Query(), decoder, Outcome(), 5.0, 5.0)
+    call.rejection = wire.Error(code=wire.DISK_FULL, message="storage quota exceeded")
+    error = failure_at_deadline(call, "n1:1 connected", True)
+    assert str(error).startswith("transaction was rejected until its deadline")
 
 
 def test_reconnect_backoff_doubles_up_to_one_second() -> None:
