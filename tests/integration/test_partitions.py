@@ -90,6 +90,8 @@ def test_cli_shows_and_compacts_the_partition_of_a_key(cluster: Cluster, kvorum:
     group = str(answer["group"])
     assert kvorum("compact", "--keep", "1", "--group", group).startswith("compacted: revision ")
     assert "was compacted" in kvorum("get", "user/42", "--at", "1", code=5)
-    assert "select one with --group" in kvorum("compact", "9", code=2)
+    error = kvorum("compact", "9", code=2)
+    assert "REVISION applies to one partition" in error
+    assert "select one with --group" in error
     assert kvorum("compact", "--keep", "1").startswith("compacted ")
     assert kvorum("compact", "--keep", "1").startswith("nothing to compact")

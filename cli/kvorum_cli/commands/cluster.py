@@ -176,7 +176,9 @@ def _show(chosen: Settings, views: list[NodeView]) -> None:
 
 def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
     statuses = [view.status for view in views if view.status is not None]
-    parts: list[RenderableType] = [headline(statuses[0])] if statuses else []
+    # A node that has just started may not know the partitions yet.
+    informed = [status for status in statuses if status.partitions] or statuses
+    parts: list[RenderableType] = [headline(informed[0])] if informed else []
     parts.append(node_table(views))
     if statuses:
         parts += ["", group_table(target, statuses)]
@@ -265,7 +267,10 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
         if group is not None:
             groups = [group]
         elif revision is not None and len(groups) > 1:
-            raise click.UsageError(f"there are {len(groups)} partitions: select one with --group")
+            raise click.UsageError(
+                f"REVISION applies to one partition, but there are {len(groups)} partitions: "
+                "select one with --group"
+            )
         if revision is None:
             assert keep is not None, "one of the two is given"
             return await _compact_all_but(client, groups, keep)

@@ -121,17 +121,18 @@ def short_cluster_id(cluster_id: bytes) -> str:
 def headline(status: NodeStatus, *places: str) -> str:
     """Return a summary line with the version, cluster ID, protocol and partition count in `status`.
 
-    Each string in `places` is appended to the line, after a separator.
+    The count is omitted if the node does not know the partitions yet. Each string in `places` is
+    appended to the line, after a separator.
     """
     partitions = len(status.partitions)
     parts = (
         f"kvorum {status.version}",
         f"cluster {short_cluster_id(status.cluster_id)}",
         status.protocol,
-        f"{partitions} partition{'' if partitions == 1 else 's'}",
+        f"{partitions} partition{'' if partitions == 1 else 's'}" if partitions else "",
         *places,
     )
-    return " · ".join(parts)
+    return " · ".join(filter(None, parts))
 
 
 def node_row(view: NodeView) -> tuple[str, ...]:

@@ -3,9 +3,10 @@
 from dataclasses import replace
 
 import pytest
+from rich.console import Console
 
 from kvorum import GroupStatus, NodeStatus, Partition, ReplicaStatus
-from kvorum_cli.commands.cluster import json_status
+from kvorum_cli.commands.cluster import _parts, json_status
 from kvorum_cli.views.table import (
     NodeView,
     console,
@@ -50,6 +51,13 @@ def test_headline_summarizes_cluster() -> None:
         "kvorum 0.1.0 · cluster c1f3…aa · raft · 1 partition · data ./kvorum-data"
     )
     assert "2 partitions" in headline(replace(NODE, partitions=(ALL, ALL)))
+
+
+def test_status_omits_partition_count_until_a_node_knows_it() -> None:
+    early = NodeView("n0", "127.0.0.1:7399", replace(NODE, partitions=()))
+    informed = NodeView("n1", "127.0.0.1:7400", NODE)
+    assert _parts(Console(), [early])[0] == "kvorum 0.1.0 · cluster c1f3…aa · raft"
+    assert _parts(Console(), [early, informed])[0] == headline(NODE)
 
 
 def test_a_leader_has_no_lag() -> None:
