@@ -42,6 +42,8 @@ tests:
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.05x30 0.4 0.05 0.9 0.3 0.05x90"}
       - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0x60 5000x60"}
       - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="not_leader"}', values: "0+600x120"}
+      # A port scan that lasts three minutes, and another one an hour later.
+      - {series: 'kvorum_connections_rejected_total{job="kvorum", instance="n1", limit="pending_connections"}', values: "0x20 900 1800 2700x60 3600x40"}
       - {series: 'kvorum_certificate_expiry_timestamp_seconds{job="kvorum", instance="n1", certificate="node"}', values: "31536000x120"}
       - {series: 'kvorum_certificate_lifetime_seconds{job="kvorum", instance="n1", certificate="node"}', values: "31536000x120"}
       # The test starts at Unix time 0. The next backup is two hours late.

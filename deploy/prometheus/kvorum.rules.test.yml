@@ -268,17 +268,20 @@ tests:
       - {expr: *now, eval_time: 2m, exp_samples: []}
       - {expr: *now, eval_time: 3h36m, exp_samples: []}
 
-  - name: an overloaded node stalls in most scrapes
+  - name: an overloaded node stalls in most scrapes, and rejects requests and connections
     interval: 1m
     input_series:
       - {series: 'kvorum_loop_lag_seconds{job="kvorum", instance="n1"}', values: "0.6x30 0.1 0.6x60 0.1 0.6x60 0.1 0.6x59 0.01x20"}
       - {series: 'kvorum_refusals_total{job="kvorum", instance="n1", code="busy"}', values: "0+600x214 128400x20"}
+      - {series: 'kvorum_connections_rejected_total{job="kvorum", instance="n1", limit="open_files"}', values: "0+1x214 214x20"}
+      - {series: 'kvorum_connections_rejected_total{job="kvorum", instance="n1", limit="client_streams"}', values: "7x235"}
     promql_expr_test:
       - expr: *for_three_hours
         eval_time: 3h30m
         exp_samples:
           - {labels: '{alertname="KvorumStandsStill", severity="warning", job="kvorum", instance="n1"}', value: 1}
           - {labels: '{alertname="KvorumBusy", severity="warning", job="kvorum", instance="n1"}', value: 1}
+          - {labels: '{alertname="KvorumConnectionsRejected", severity="warning", job="kvorum", instance="n1", limit="open_files"}', value: 1}
       - {expr: *now, eval_time: 3h45m, exp_samples: []}
 
   - name: certificates expire in twenty days and in two days, and are then renewed

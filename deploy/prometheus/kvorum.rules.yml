@@ -198,7 +198,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           description: >-
             Free space is below disk_reserve_bytes. If this affects a quorum of nodes, writes are
-            rejected. Free some space, or delete keys and run 'kvorum compact'.
+            rejected. Free some space, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
           manual: docs/operate/troubleshooting.md#the-disk-is-full
       - alert: KvorumDiskFilling
         # Extrapolates only a lasting loss: that of several hours to a day, and that of an hour to
@@ -343,3 +343,14 @@ groups:
             The node is overloaded, so clients wait and retry. Spread the load over more partitions,
             or give the nodes faster CPUs and disks.
           manual: docs/operate/troubleshooting.md#requests-are-rejected
+      - alert: KvorumConnectionsRejected
+        # A single burst, such as a port scan, leaves the window before the alert fires.
+        expr: rate(kvorum_connections_rejected_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} rejects connections at the limit '{{ $labels.limit }}'"
+          description: >-
+            Clients cannot connect to the node, or are disconnected. The node logs 'connections
+            rejected' with the remedy for this limit.
+          manual: docs/operate/security.md#connection-limits
