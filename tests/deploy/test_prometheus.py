@@ -216,8 +216,10 @@ class Prometheus:
         found: list[Any] = (await self.request("query", query=expression))["result"]
         return found
 
-    async def wait_for(self, *names: str) -> dict[str, str]:
-        """Wait until exactly the alerts `names` fire, and return their summaries by name."""
+    async def wait_for(self, *names: str, summary: str = "") -> None:
+        """Wait until exactly the alerts `names` fire, and the summary of the first of them starts
+        with `summary`. A summary can change, because rule groups are evaluated independently.
+        """
         firing: list[tuple[str, str]] = []
 
         async def are_firing() -> bool:
@@ -226,13 +228,14 @@ class Prometheus:
                 for alert in (await self.request("alerts"))["alerts"]
                 if alert["state"] == "firing" and alert["labels"]["alertname"] not in OF_THE_MACHINE
             )
-            return [name for name, _ in firing] == sorted(names)
+            if [name for name, _ in firing] != sorted(names):
+                return False
+            return not names or dict(firing)[names[0]].startswith(summary)
 
         try:
             await eventually(are_firing, "the alerts fire")
         except AssertionError:
-            pytest.fail(f"expected the alerts {names}, but these fire: {firing}")
-        return dict(firing)
+            pytest.fail(f"expected the alerts {names} with {summary!r}, but these fire: {firing}")
 
 
 def write_fast_config(directory: Path, cluster: GuardedCluster) -> Path:
@@ -345,12 +348,12 @@ async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path:
         await prometheus.wait_for()
 
         follower.kill()
-        fired = await prometheus.wait_for("KvorumNodeDown", "KvorumNoSpareNode")
-        assert fired["KvorumNodeDown"] == f"{follower.address} is down"
+        summary = f"{follower.address} is down"
+        await prometheus.wait_for("KvorumNodeDown", "KvorumNoSpareNode", summary=summary)
         cluster.start()
         await prometheus.wait_for()
 
         for node in cluster.nodes:
             node.kill()
-        fired = await prometheus.wait_for("KvorumNoLeader", *["KvorumNodeDown"] * 3)
-        assert fired["KvorumNoLeader"].startswith("Groups without a leader in kvorum: ")
+        summary = "Groups without a leader in kvorum: "
+        await prometheus.wait_for("KvorumNoLeader", *["KvorumNodeDown"] * 3, summary=summary)

@@ -38,6 +38,21 @@ async def values(node: NodeProcess, metric: str) -> list[float]:
     return [float(value) for value in re.findall(pattern, page, re.MULTILINE)]
 
 
+async def first_values(node: NodeProcess, metric: str) -> set[float]:
+    """Return the values of `metric` as soon as `node` reports some.
+
+    A write needs only a quorum, so `node` may not have a replica yet when the cluster is ready.
+    """
+    found: set[float] = set()
+
+    async def is_reported() -> bool:
+        found.update(await values(node, metric))
+        return bool(found)
+
+    await eventually(is_reported, f"{node.name} reports {metric}")
+    return found
+
+
 async def wait_for_backup(nodes: list[NodeProcess], since: float) -> None:
     """Wait until all `nodes` report a backup of every partition after the Unix time `since`."""
 
@@ -59,7 +74,7 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
         async with cluster.client() as kv:
             with pytest.raises(OSError, match="No space left"):
                 await kv.backup(FullDisk(), source=source.name)
-            assert set(await values(source, BACKUP)) == {0}
+            assert await first_values(source, BACKUP) == {0}
             await kv.backup(io.BytesIO(), source=source.name)
         await wait_for_backup(cluster.nodes, since)
         for node in cluster.nodes:
@@ -82,7 +97,7 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
 @pytest.mark.timeout(240)
 async def test_age_of_an_abandoned_transaction_grows_on_all_idle_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, options=["--partitions", str(PARTITIONS)]) as cluster:
-        assert set(await values(cluster.nodes[0], TRANSACTION)) == {0}
+        assert await first_values(cluster.nodes[0], TRANSACTION) == {0}
         with Program(cluster, DIES_BEFORE_IT_DECIDES.replace("timeout=3", "timeout=55")) as program:
             await program.line()
             program.kill()

@@ -249,7 +249,9 @@ class Operator:
         others = [other for other in self.cluster.nodes if other is not node]
         await self.lead(others[0])
         ends = {group: one.log_last for group, one in (await self.groups(others[0])).items()}
-        await self.lead(others[1], [CATALOG])  # an election adds an entry to the idle catalog
+        # An election adds an entry to the idle catalog. Either node may be its leader by now.
+        for other in others:
+            await self.lead(other, [CATALOG])
 
         async def is_compacted() -> bool:
             found = [one for other in others for one in (await self.groups(other)).values()]
