@@ -143,6 +143,7 @@ class Installation:
     async def run(self, *command: str | Path) -> AsyncIterator[Script]:
         process = await asyncio.create_subprocess_exec(
             *command,
+            cwd=self._directory,
             env=self._plane.environment,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -253,6 +254,17 @@ async def test_statefulset_of_previous_release_is_rejected_until_applied(
         await script.until("evicted kvorum-2")
 
 
+async def test_certificates_script_does_not_replace_the_ca_of_a_secret(
+    kvorum: Installation,
+) -> None:
+    """The script runs in a directory other than that of the first run."""
+    secrets = f"/api/v1/namespaces/{kvorum.namespace}/secrets"
+    await kvorum.api.call("POST", secrets, {"metadata": {"name": "kvorum-tls"}})
+    async with kvorum.run(KUBERNETES / "certificates.sh", "3", kvorum.namespace) as script:
+        await script.exits("certificates.sh: the Secret kvorum-tls exists", 1)
+    assert len(script.lines) == 1, "the script prints no Secret"
+
+
 async def test_drain_evicts_unready_pods_but_keeps_the_last_quorum(kvorum: Installation) -> None:
     await kvorum.start()
 
@@ -287,7 +299,11 @@ async def test_two_pods_never_share_a_machine(kvorum: Installation) -> None:
         conditions = (condition_of(pod, "PodScheduled") for pod in pods.values())
         return [one for one in conditions if "anti-affinity" in one.get("message", "")]
 
-    await kvorum.kubelet.until(lambda: len(machines() + rejected()) == 3, "all pods were handled")
+    def are_handled() -> bool:
+        # The scheduler rejects two pods if it sees the pods before it sees the second machine.
+        return len(machines()) >= 2 and len(machines() + rejected()) == 3
+
+    await kvorum.kubelet.until(are_handled, "all pods were handled")
     assert len(set(machines())) == len(machines()) == 2
     await kvorum.add_machines(1)
     await kvorum.until_ready(*PODS)

@@ -26,6 +26,7 @@ from tests.chaos.permission import need_namespaces
 from tests.deploy.pods import NAMESPACE, environment_of
 from tests.deploy.tools import DEPLOY, need, run
 from tests.kit.certificates import Authority
+from tests.kit.cluster import UNREACHABLE
 
 KUBERNETES = DEPLOY / "kubernetes"
 OLDEST, NEWEST = "1.27", kubernetes_validate.latest_version()
@@ -88,17 +89,39 @@ def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, s
     assert int(environment["KVORUM_DISCOVERY_NODES"]) == nodes["replicas"]
 
 
-def write_secret(directory: Path) -> None:
-    """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
+def make_secret(directory: Path, context_namespace: str, *arguments: str) -> Any:
+    """Return the Secret that ``certificates.sh`` prints while the API server is unreachable."""
+    need("kubectl")
+    config = {
+        "clusters": [{"name": "test", "cluster": {"server": f"http://{UNREACHABLE}"}}],
+        "contexts": [
+            {"name": "test", "context": {"cluster": "test", "namespace": context_namespace}}
+        ],
+        "current-context": "test",
+    }
+    (directory / "kubeconfig").write_text(yaml.safe_dump(config))
     programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     made = subprocess.run(
-        [KUBERNETES / "certificates.sh", "4", NAMESPACE],
+        [KUBERNETES / "certificates.sh", *arguments],
         cwd=directory,
-        env=os.environ | {"PATH": programs},
+        env=os.environ | {"PATH": programs, "KUBECONFIG": str(directory / "kubeconfig")},
         stdout=subprocess.PIPE,
         check=True,
     )
-    secret = yaml.safe_load(made.stdout)
+    return yaml.safe_load(made.stdout)
+
+
+def test_renewal_uses_namespace_of_the_context_and_keeps_all_pods(tmp_path: Path) -> None:
+    first = make_secret(tmp_path, "", "1")
+    renewed = make_secret(tmp_path, NAMESPACE, "0")
+    assert [one["metadata"]["namespace"] for one in (first, renewed)] == ["default", NAMESPACE]
+    assert renewed["data"]["ca.pem"] == first["data"]["ca.pem"]
+    assert renewed["data"]["kvorum-0.pem"] != first["data"]["kvorum-0.pem"]
+
+
+def write_secret(directory: Path) -> None:
+    """Create certificates for four pods and unpack them into ``tls/``, as in a pod."""
+    secret = make_secret(directory, "other", "4", NAMESPACE)
     assert (secret["kind"], secret["metadata"]["name"]) == ("Secret", "kvorum-tls")
     assert "ca.key" not in secret["data"]
     (directory / "tls").mkdir()
