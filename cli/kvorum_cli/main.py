@@ -145,7 +145,8 @@ def usage_line(error: click.UsageError) -> str:
     message = re.sub(r"'\. (\()?Did you mean (.+\?)(?(1)\))$", r"'; did you mean \2", message)
     path = error.ctx.command_path if error.ctx else PROGRAM
     command = path.removeprefix(PROGRAM).strip()
-    message = message[:1].lower() + message[1:]
+    if not message[:2].isupper():  # keeps the name of an argument, such as REVISION
+        message = message[:1].lower() + message[1:]
     see = " See" if message.endswith("?") else "; see"
     return f"{command + ': ' if command else ''}{message}{see} '{path} --help'"
 
