@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.server_process import ServerProcess
 from tests.kit.api_server import ApiClient, ApiError, ApiServer, Object
-from tests.kit.cluster import Cluster, eventually
+from tests.kit.cluster import Cluster, eventually, forking_nodes
 from tests.kit.programs import require
 
 CONTROLLERS = "statefulset,disruption,serviceaccount"
@@ -38,6 +38,7 @@ def control_plane(directory: Path) -> Iterator[ControlPlane]:
     )
     store = Cluster(directory, 1)
     with contextlib.ExitStack() as stack:
+        stack.enter_context(forking_nodes())
         stack.callback(shutil.rmtree, store.nodes[0].data, ignore_errors=True)
         stack.callback(store.end)
         store.start()

@@ -23,7 +23,7 @@ from kvorum_proto.cluster_pb2 import StatusResponse
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.http.metrics import Metrics
 from tests.deploy.tools import DEPLOY, need, run
-from tests.kit.cluster import eventually, free_ports
+from tests.kit.cluster import eventually, forking_nodes, free_ports
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.unit.project.test_docs import ROOT, anchors
 
@@ -331,7 +331,14 @@ async def assert_all_is_measured(prometheus: Prometheus) -> None:
         pytest.fail(f"no node provides data for {expressions | unreal}")
 
 
+@pytest.fixture
+def forked() -> Iterator[None]:
+    with forking_nodes():
+        yield
+
+
 @pytest.mark.timeout(400)
+@pytest.mark.usefixtures("forked")
 async def test_alerts_follow_a_backup_a_killed_node_and_a_total_outage(tmp_path: Path) -> None:
     need("prometheus")
     async with guarded_cluster(tmp_path) as cluster, watching(cluster, tmp_path) as prometheus:

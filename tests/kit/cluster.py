@@ -141,6 +141,18 @@ class NodeProcess:
             self.wait()
 
 
+@contextlib.contextmanager
+def forking_nodes(process_group: int | None = None) -> Iterator[ForkServer]:
+    """Start nodes from a fork server during the block, so that no timeout includes imports."""
+    previous = NodeProcess.fork_server
+    with ForkServer(process_group) as fork_server:
+        NodeProcess.fork_server = fork_server
+        try:
+            yield fork_server
+        finally:
+            NodeProcess.fork_server = previous
+
+
 def run_program(
     program: str, *arguments: str, **variables: str
 ) -> subprocess.CompletedProcess[str]:

@@ -7,12 +7,11 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 from tests.chaos.records import Record
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, python_path
-from tests.kit.fork_server import ForkServer
+from tests.kit.cluster import PATIENCE_SECONDS, forking_nodes, python_path
 from tests.simulator.checks.checkers import require
 from tests.soak.apis import USER
 from tests.soak.cluster import SoakCluster, measure_process
@@ -40,7 +39,7 @@ SCHEDULE: tuple[tuple[float, str, Callable[[SoakCluster], Awaitable[None]]], ...
 async def soak(directory: Path, seconds: float) -> None:
     """Run for at least `seconds`, and record the results and any failure in `directory`."""
     cluster = SoakCluster(directory)
-    with Recorder(directory) as recorder, _forking_nodes():
+    with Recorder(directory) as recorder, forking_nodes(process_group=0):
         failures: list[str] = []
         try:
             cluster.start()
@@ -61,18 +60,6 @@ def delete_node_data(directory: Path) -> None:
     """Delete the data directories of the nodes, and keep their logs."""
     for log in directory.glob("n?.log"):
         shutil.rmtree(log.with_suffix(""), ignore_errors=True)
-
-
-@contextlib.contextmanager
-def _forking_nodes() -> Iterator[None]:
-    """Start nodes from a fork server, so that imports do not prolong the restarts."""
-    previous = NodeProcess.fork_server
-    with ForkServer(process_group=0) as fork_server:
-        NodeProcess.fork_server = fork_server
-        try:
-            yield
-        finally:
-            NodeProcess.fork_server = previous
 
 
 @contextlib.asynccontextmanager
