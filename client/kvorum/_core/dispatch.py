@@ -284,6 +284,8 @@ class Dispatcher:
                 raise ProtocolViolation(
                     "the node sent a response with different numbers of results and request ids"
                 )
+            if not numbers:
+                self._keep_waiting(link, replies.group, now)
             to_resend: list[Request] = []
             served: dict[Route, None] = {}
             for number, result in zip(numbers, results, strict=True):
@@ -324,6 +326,14 @@ class Dispatcher:
                 route.term, route.revision = replies.term, replies.revision
                 if route.opening is not None and route.opening.promise.done():
                     self._session_opened(route)
+
+    def _keep_waiting(self, link: Link, group: int, now: float) -> None:
+        """Record that the node on the connection `link` is still running a long query for the Raft
+        group `group`, so that the client does not resend the query to another node.
+        """
+        for route in self._routes.values():
+            if route.group == group and route.target is link:
+                route.responded_at = now
 
     def tick(self, now: float) -> None:
         """Run the periodic checks. Queue the retries that are due, fail the calls that are past

@@ -192,7 +192,7 @@ class RequestStreams:
         stream = self._open.get(reply.connection)
         if stream is not None:
             stream.answer(reply)
-        elif (deliver := self._subscribers.get(reply.connection)) is not None:
+        elif reply.ids and (deliver := self._subscribers.get(reply.connection)) is not None:
             deliver(reply)
 
     def announce(self) -> None:

@@ -194,6 +194,11 @@ class ReplicaBase:
             term, revision = self.consensus.term, self.machine.status().revision
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
 
+    def send_keep_alive(self, connection: int, outbox: Outbox) -> None:
+        """Queue a reply without results, which shows a client that its query is still running."""
+        term, revision = self.consensus.term, self.machine.status().revision
+        outbox.reply(connection, self.group, [], [], term, self.log_time, revision)
+
     def transition(self, name: str, details: dict[str, str | int]) -> Transition:
         """Return an event about this replica for the server's log output. `name` is the event's
         name, such as "state lost", and `details` holds its fields.

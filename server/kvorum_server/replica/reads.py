@@ -26,6 +26,12 @@ SCANS_OPEN_MAX = 8
 LOCKED_MS_MAX = 300
 """Maximum time that a query waits here for a lock. Then the client gets LOCKED and retries."""
 
+KEEP_ALIVE_SECONDS = 0.1
+"""The interval between empty replies to a client that waits for a long scan.
+
+Without them, the client would resend the query to other nodes and finally close the connection.
+"""
+
 RANGE_ROWS_MIN = 64
 """The minimum cost of a range read, in rows."""
 
@@ -36,13 +42,14 @@ Waiting = tuple[int, int, Query, float]
 class PendingRead:
     """A query that is ready to run, with its range scan if one has started."""
 
-    __slots__ = ("allowed_at", "arrived_at", "locked_since", "query", "scan")
+    __slots__ = ("allowed_at", "arrived_at", "kept_alive_at", "locked_since", "query", "scan")
 
     def __init__(self, query: Query, arrived_at: float, allowed_at: float) -> None:
         self.query = query
         self.scan: RunningScan | None = None
         self.arrived_at = arrived_at
         self.allowed_at = allowed_at
+        self.kept_alive_at = allowed_at
         self.locked_since: int | None = None
         """The log time at which a lock first blocked the query."""
 
@@ -235,6 +242,8 @@ class ReadQueue:
             self.waiting -= responses.count
             for connection, (ids, results) in responses.of.items():
                 replica.reply(connection, ids, results, outbox)
+            for connection in responses.kept_alive:
+                replica.send_keep_alive(connection, outbox)
 
     @property
     def has_work(self) -> bool:
@@ -310,6 +319,7 @@ class ReadQueue:
                 self._open[connection] = self._open.get(connection, 0) + 1
                 unfinished.append((connection, request, read))
         for connection, request, read in unfinished:
+            responses.keep_alive(connection, read)
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, read, first=is_at_limit)
 
@@ -441,15 +451,25 @@ class ReadResponses:
     ``budget``, which limits how much the node reads before it turns to other work.
     """
 
-    __slots__ = ("_group", "_served", "budget", "count", "moment", "of")
+    __slots__ = ("_group", "_served", "budget", "count", "kept_alive", "moment", "of")
 
     def __init__(self, outbox: Outbox, group: GroupId) -> None:
         self.of: dict[int, tuple[list[int], list[bytes]]] = {}
         self.count = 0
+        self.kept_alive: list[int] = []
+        """The connections that are due an empty reply, because their scans are still running."""
         self.budget = outbox.budget
         self.moment = outbox.moment
         self._served = outbox.served
         self._group = group
+
+    def keep_alive(self, connection: int, read: PendingRead) -> None:
+        """Schedule an empty reply to the client `connection`, if it has waited long enough for the
+        unfinished query `read` since the last one.
+        """
+        if connection > 0 and self.moment - read.kept_alive_at >= KEEP_ALIVE_SECONDS:
+            read.kept_alive_at = self.moment
+            self.kept_alive.append(connection)
 
     def add(self, connection: int, request: int, read: PendingRead, result: Result) -> None:
         """Store the result of one query until it is sent to the client. `connection` and `request`

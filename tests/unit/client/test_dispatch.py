@@ -170,6 +170,20 @@ def test_slow_call_on_responsive_leader_does_not_fail_over() -> None:
     assert setup.dialled == []
 
 
+def test_long_query_is_not_resent_while_its_node_sends_empty_replies() -> None:
+    setup = Setup()
+    outcome = setup.get(timeout=20.0)
+    (request,) = setup.connect()
+    link = setup.links[request.address]
+    for _ in range(50):
+        frame = ServerFrame(replies=[Replies(group=GROUP)])
+        setup.dispatcher.received(link, frame, setup.now)
+        assert setup.pass_time(0.1) == []
+    assert (setup.dialled, link.unwanted) == ([], False)
+    setup.answer(request, wire.Result(get=wire.GetResult()))
+    assert outcome.done()
+
+
 def test_silent_stream_with_pending_calls_is_abandoned() -> None:
     setup = Setup()
     outcome = setup.get(timeout=20.0)

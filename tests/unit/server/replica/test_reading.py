@@ -112,6 +112,17 @@ def test_queries_of_disconnected_client_are_dropped() -> None:
 # --- Limits per turn and fairness ---
 
 
+def test_long_scan_sends_empty_replies_until_its_result() -> None:
+    machine = filled(20)
+    (scan,) = machine.ask(count_all())
+    replies = []
+    while scan not in machine.answers:
+        replies += [reply.ids for reply in machine.turn().replies]  # a turn takes a second
+    assert replies[-1] == [scan]
+    assert replies[:-1] == [[]] * (len(replies) - 1)
+    assert len(replies) > 5
+
+
 def test_many_scans_share_limited_slices_per_turn() -> None:
     machine = filled(20)
     scans = machine.ask(*[count_all()] * 40)
