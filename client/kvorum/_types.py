@@ -805,6 +805,11 @@ class NodeStatus:
 
         Returns:
             The lag for each group in which this node is not the leader.
+
+        Example::
+
+            nodes = (await kv.cluster_status()).nodes
+            largest = {node.name: max(node.lags(nodes).values(), default=0) for node in nodes}
         """
         followed = {one.group: one for one in self.groups if one.role != "leader"}
         lags = {group: one.lag for group, one in followed.items()}

@@ -82,7 +82,13 @@ def all_examples() -> Iterator[tuple[str, str]]:
 
 
 EXAMPLES = list(all_examples())
-ADMINISTRATION = {"problems_of", "risks_of", "AsyncClient.leases", "AsyncClient.transactions"} | {
+ADMINISTRATION = {
+    "problems_of",
+    "risks_of",
+    "AsyncClient.leases",
+    "AsyncClient.transactions",
+    "NodeStatus.lags",
+} | {
     f"AsyncClient.{name}"
     for mixin in (BackupMethods, ClusterMethods, MemberMethods, UserMethods)
     for name in vars(mixin)
