@@ -81,7 +81,7 @@ async def test_txn_keys_and_results_are_relative_to_the_namespace(
 
 async def test_errors_report_keys_without_the_namespace(team: AsyncClient) -> None:
     await team.put("x", "1")
-    with pytest.raises(Conflict, match=r"^b'x' is at revision") as conflict:
+    with pytest.raises(Conflict, match=r"the key b'x' is at revision") as conflict:
         await team.compare_and_set("x", "2", expected=None)
     assert conflict.value.current is not None
     assert conflict.value.current.key == b"x"

@@ -176,6 +176,7 @@ class Operator:
 
         async def are_equal() -> bool:
             done = await self.attempt("verify")
+            print(done.stdout + done.stderr)  # pytest shows this if the wait times out
             assert done.returncode != Exit.CONFLICT, done.stdout + done.stderr
             return len(re.findall(r"(?m): equal \(\w+\)$", done.stdout)) == len(GROUPS)
 
