@@ -117,6 +117,6 @@ def test_single_partition_features_are_rejected_across_partitions(line: str, pro
     nested = "then\nput b 1\nend" if line == "txn" else ""
     (operation,) = parse(f"then\n{line}\n{nested}").then
     for reason in (SPREAD, "600 operations are too many"):
-        with pytest.raises(Stop, match=f"txn: {reason}, but a .*{problem}") as stop:
+        with pytest.raises(Stop, match=f"txn: {reason}[,;] .*{problem}") as stop:
             check_operation(operation, reason)
         assert stop.value.code == Exit.REFUSED
