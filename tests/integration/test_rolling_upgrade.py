@@ -173,12 +173,13 @@ class Operator:
 
     async def verify(self) -> None:
         """Compare the replicas until all three have responded in each group."""
+        groups = await self.groups(self.cluster.nodes[0])
 
         async def are_equal() -> bool:
             done = await self.attempt("verify")
             print(done.stdout + done.stderr)  # pytest shows this if the wait times out
             assert done.returncode != Exit.CONFLICT, done.stdout + done.stderr
-            return len(re.findall(r"(?m): equal \(\w+\)$", done.stdout)) == len(GROUPS)
+            return len(re.findall(r"(?m): equal \(\w+\)$", done.stdout)) == len(groups)
 
         await eventually(are_equal, "all replicas report equal states")
 
