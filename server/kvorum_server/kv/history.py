@@ -61,13 +61,11 @@ class History:
     def version_at(
         self, view: RowSource, key: bytes, revision: int, pending: Pending | None = None
     ) -> bytes | None:
-        """Return the version of `key` at `revision`, or None if the key did not exist then.
+        """Return the stored record (value and metadata) that `key` had at `revision`, or None if
+        the key did not exist then.
 
-        The key's current version is returned if it was written at or before `revision`. Otherwise
-        the result is the newest past version up to `revision`, or None if that marks a deletion.
-
-        `pending` looks up the writes of the log entry that is being applied, because its watch
-        events are not in storage yet.
+        While a log entry is being applied, some of its writes are only in memory. The caller must
+        then pass `pending`, a function that looks up those writes.
         """
         escaped = escape(key)
         current = read_current(view, self.space, self._current_prefix + escaped)
@@ -79,13 +77,12 @@ class History:
         return self._resolve(view, escaped, *newest, pending)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield (key, version) for each key in the range of `query` at ``query.revision``, in scan
-        order. The keys are in their escaped storage encoding.
+        """Yield one (key, record) pair for each key that existed in the range of `query` at
+        ``query.revision``. The key is in its storage encoding. The record holds the key's value and
+        metadata at that revision, but may be empty if the query only counts keys.
 
-        Both current and past versions are read. Reading a row that produces no result yields None,
-        so that the caller can count the work and pause at any point.
-
-        For a count-only query, a past version is not loaded and is yielded as empty bytes.
+        The iterator also yields None while it skips other data, so that the caller can pause a long
+        scan.
         """
         revision, reverse = query.revision, query.reverse
         currents = current_rows(view, self.space, query)
@@ -225,7 +222,7 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Yield None once for a row that a scan has read but does not return, and once more for each
-    KiB of that row. The scan counts these items to decide when to pause.
+    """Return the cost of scanning past `row`, as a series of None items that the caller counts to
+    decide when to pause. The cost is one item, plus one for each full KiB in `row`.
     """
     return repeat(None, 1 + len(row) // ROW_BYTES)

@@ -56,22 +56,27 @@ class Intents:
                 raise _conflict("a range")
 
     def make(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate a transaction's reads, and convert its writes to unconditional puts and deletes.
-        `part` holds its reads and writes in this Raft group.
+        """Check that a transaction can commit in this Raft group, and return its writes as a list
+        of puts and deletes. An increment becomes a put of the resulting number. `part` holds the
+        transaction's reads and writes in this group.
 
-        The returned operations can no longer fail.
+        Raise Rejection if a key has changed since the transaction read it, if another transaction
+        holds a conflicting lock, or if an increment fails. Applying the returned writes cannot
+        fail.
         """
         self.validate(part, budget)
         return [self._intent(operation) for operation in part.writes]
 
     def check_leases(self, part: TransactionPart) -> None:
-        """Raise a LOCKED error if a transaction reads or increments a key whose lease has expired
-        or was revoked.
-
-        Such a key is deleted as soon as it is unlocked, so a new lock would keep it alive.
+        """Raise a LOCKED error if a transaction reads or increments a key that is about to be
+        deleted, because the key's lease has expired or was revoked. The client can retry the
+        transaction after the deletion.
         """
         if not self._leases:
             return
+        # A locked key cannot be deleted, so one transaction after another could keep such a key
+        # alive by locking it. Puts and deletes need no check, because they detach the key from its
+        # lease.
         keys = [read.key for read in part.reads]
         keys += [write.increment.key for write in part.writes if write.HasField("increment")]
         versions = [version for version in map(self._versions.get, keys) if version is not None]

@@ -29,8 +29,10 @@ SUMMARY_BYTES = SUMMARY.size
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
-    """Return the storage key for a user key's large value, given the storage key of its metadata
-    (`current_key`). `space` is the number that prefixes the replica's storage keys.
+    """Return the storage key of the row that holds a large value.
+
+    A large value and its metadata are stored in separate rows. `current_key` is the storage key of
+    the metadata row, and `space` is the number that prefixes all storage keys of the replica.
     """
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
@@ -50,9 +52,9 @@ def read_current(view: RowSource, space: int, current_key: bytes) -> bytes | Non
 def scan_current(
     view: RowSource, space: int, start: bytes, end: bytes, *, reverse: bool, values: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the storage keys in [start, end) of the table of current versions. Each item is
-    (storage key, version). If `values` is false, large values are not read and their versions
-    contain only metadata.
+    """Iterate over the existing keys whose storage keys are in [`start`, `end`). Each item is
+    (storage key, record), where the record holds the key's latest value and metadata. If `values`
+    is false, large values are omitted from the records.
 
     The caller must not write to `view` until it stops iterating.
     """

@@ -52,11 +52,12 @@ def timestamp_command() -> Submission:
 
 
 class LeaseState(NamedTuple):
-    """The state of one lease. ``deadline`` is its expiry time, in milliseconds on the group's
+    """The state of one lease. ``deadline`` is its expiry time, in milliseconds on the Raft group's
     clock.
 
-    A *private* lease is created by a put with a TTL, for that key only. A private or *ending* lease
-    is deleted together with its last key.
+    ``is_ending`` means that the lease has expired or was revoked, but still has keys to delete.
+    ``is_private`` means that the server created the lease automatically for a put with a TTL. In
+    both cases, the lease is deleted together with its last key.
     """
 
     ttl_ms: int
@@ -70,20 +71,22 @@ class LeaseState(NamedTuple):
 
 
 def id_offset_of(group: int, level: int) -> int:
-    """Return the offset that the partition `group` adds to the lease ids that it generates. The
-    offset is 0 if the cluster's format version `level` predates these offsets.
-
-    Clients revoke a lease in all partitions, so different partitions must generate different ids.
-    The result leaves the ids below 2**53, which JSON can represent.
+    """Return the offset that the partition `group` adds to the lease ids that it generates, so that
+    different partitions generate different ids. Return 0 if the cluster's format version `level`
+    predates these offsets.
     """
+    # A client sends a revocation to all partitions, so two unrelated leases with the same id would
+    # both be revoked. The offset is small enough for ids to stay below 2**53, which JSON parsers
+    # represent exactly.
     return (group - 1) % 1024 << 42 if level >= DISTINCT_IDS_LEVEL else 0
 
 
 class LeaseTable:
-    """All leases of a group. Make changes between ``begin_entry`` and ``finish_entry``.
+    """All leases of one Raft group, and the keys attached to them. Make changes between
+    ``begin_entry`` and ``finish_entry``.
 
-    A lease's keys are stored only in rows; memory holds their count. ``Versions`` calls ``move``
-    when a key changes its lease, because only it knows the key's previous lease.
+    Code that writes or deletes a key must call ``move`` if that changes the key's lease. The
+    attached keys are listed only in the storage engine; memory holds their count.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
@@ -269,10 +272,11 @@ class LeaseTable:
 
     def check_key(self, identity: int, present_lease: int) -> None:
         """Raise Rejection if a key cannot be attached to the lease with the id `identity`. The
-        lease must exist, be neither expired nor revoked, and be below its key limit. A lease that
-        was created for one key's TTL accepts no other key.
+        lease must exist, and must be neither expired nor revoked.
 
-        `present_lease` is the lease that the key has now.
+        `present_lease` is the id of the key's current lease. If it differs from `identity`, the new
+        lease must also be below its key limit, and must not be one that the server created
+        automatically for a put with a TTL.
         """
         lease = self.find_own(identity)
         if lease is None:
@@ -363,11 +367,11 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store the updated `lease`, or delete it if it is no longer needed. `identity` is the
-        lease id.
+        """Store `lease` under the id `identity`, or delete the lease if it has no keys and can
+        never get new ones.
 
-        A lease without keys is no longer needed if it has expired, was revoked, or existed only for
-        one key's TTL.
+        A lease accepts no new keys if it has expired, was revoked, or was created automatically for
+        a put with a TTL.
         """
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
@@ -387,8 +391,12 @@ class LeaseTable:
             self._leases.pop(identity, None)
         else:
             self._leases[identity] = lease
+            # A renewal does not update the heap, so a heap entry may be earlier than its lease's
+            # deadline. The method `due` corrects such an entry when it pops it.
             if before is None or lease.deadline < before.deadline:
                 heappush(self._heap, (lease.deadline, identity))
+        # Entries of deleted leases and duplicate entries accumulate. Drop them once they make up
+        # more than half of the heap.
         if len(self._heap) > 2 * len(self._leases) + HEAP_SLACK:
             self._rebuild_heap()
 
@@ -404,12 +412,8 @@ class LeaseTable:
             self._overlay.put(row_key, row)
 
     def _rebuild_heap(self) -> None:
-        """Rebuild the heap that orders leases by expiry time, dropping the entries of deleted
-        leases.
-
-        The heap has an entry for each lease, at or before its deadline. Renewals do not update it;
-        ``due`` reinserts an entry that comes up early. It is rebuilt when more than half of its
-        entries are stale.
+        """Rebuild the heap that orders leases by expiry time. Afterwards it has exactly one entry
+        for each existing lease.
         """
         self._heap = [(lease.deadline, identity) for identity, lease in self._leases.items()]
         heapify(self._heap)
@@ -438,12 +442,12 @@ class LeaseTable:
     def check_invariants(self) -> None:
         """Raise AssertionError if the leases in memory differ from those in storage, or if the heap
         that orders them by expiry time is inconsistent.
-
-        The heap's layout is the only state that is not a function of the rows.
         """
         assert not self._changed, "an entry is in progress"
         assert self._leases == self._load(), "the leases differ from the rows"
         assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"
+        # The heap depends on the order of past changes, so it cannot be compared with one built
+        # from storage. Check its properties instead.
         noted: dict[int, int] = {}
         for deadline, identity in self._heap:
             noted[identity] = min(deadline, noted.get(identity, deadline))

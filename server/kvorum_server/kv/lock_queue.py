@@ -56,9 +56,11 @@ Name = bytes | Footprint
 
 @dataclass(slots=True)
 class QueueEntry:
-    """A request that waits for locked keys, or a transaction's reservation of keys.
+    """A position in the queue of requests that wait for locked keys. It belongs either to a request
+    that a lock has blocked, or to a transaction that has asked in advance for priority on its keys
+    (a reservation).
 
-    It has priority over newer requests until the log time ``until``.
+    The entry expires at ``until``, in milliseconds on the Raft group's clock.
     """
 
     name: Name
@@ -93,10 +95,11 @@ class QueueEntry:
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
         """Postpone the expiry of this lock queue entry, so that it keeps its position until the
-        client retries.
+        client retries. `log_time` is the current time (ms).
 
-        The new lifetime is at least the delay between the client's last two attempts, multiplied by
-        `intervals`. It never exceeds ``WAIT_MS_MAX``.
+        The entry's lifetime grows to `intervals` times the delay between the client's last two
+        attempts. For example, 2 intervals of 400 ms give 800 ms. The lifetime never shrinks, and
+        stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -173,6 +176,8 @@ class LockQueue:
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
         """Queue a blocked request, so that its retry has priority over newer requests."""
+        # An abandoned lock is held until it times out. Queueing this request would block other
+        # requests for all that time, and would not release the lock any sooner.
         if self._meets_abandoned_lock(footprint, log_time):
             return
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
@@ -185,9 +190,6 @@ class LockQueue:
     def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
         """Return whether the keys in `footprint` conflict with a lock that is so old that its
         client has probably crashed.
-
-        A request for such keys gains nothing from a place in the lock queue. It would only block
-        other requests until the lock times out.
         """
         old = self._locks.prepared_until(log_time - max(self._patience_ms, 2 * self._lock_ms))
         return any(footprint.conflicts_with(footprint_of_part(part)) for part in old)
@@ -269,8 +271,9 @@ class LockQueue:
         """Return whether a transaction that is waiting to reserve keys may continue. `entry` is its
         entry in the lock queue. It may continue only if no conflicting request is ahead of it.
 
-        With `activate`, two more conditions apply. The keys must be unlocked. The log entries that
-        existed when `entry` reached the front of the queue must have been applied.
+        `activate` is true if the transaction wants to use the keys now. In that case, it must also
+        wait until the keys are unlocked and earlier writes are applied. Raise Rejection if it would
+        wait for a stalled transaction.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -280,6 +283,7 @@ class LockQueue:
             # Waiters go first. Once the client activates the reservation in another group, a
             # waiter that needs both groups could not finish, and the two would block each other.
             return entry.barrier is not None
+        # The barrier was the last log index when `entry` reached the front of the queue.
         if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
         if self._meets_abandoned_lock(entry.footprint, log_time):
@@ -294,10 +298,11 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the lock queue entry `own` is first in line for its keys: no earlier
-        transaction holds an unexpired, conflicting reservation. An entry made for a backup always
-        counts as first.
+        """Return whether the lock queue entry `own` is first in line among the transactions that
+        have reserved its keys. Expired reservations, and reservations that do not conflict with
+        `own`, are ignored.
         """
+        # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
             entry.is_reservation
             and entry.position < own.position
@@ -319,12 +324,12 @@ class LockQueue:
         """Record that the queued request `own` is next in line for its keys.
 
         The request must still wait until the Raft log is applied up to `last_index`, because the
-        entries up to there may change those keys. Any expired request in the queue that conflicts
-        with `own` loses its priority.
+        log entries up to there may change those keys.
         """
         own.barrier = last_index
         for entry in self._candidates(own.footprint):
-            # The client of an expired entry may still retry, and its old rank would let it pass.
+            # An expired entry stays queued for a while, and a retry by its client renews it. Reset
+            # its rank, so that the renewed entry cannot overtake `own`.
             if entry.until < log_time and own.footprint.conflicts_with(entry.footprint):
                 entry.rank = entry.first_rank = 0
 
@@ -383,14 +388,14 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the lock queue entry for the command `submission`, or None if it has none. First
-        look for a key reservation made by the command's transaction. Then look for a blocked
-        request with the same read and write sets (`footprint`).
+        """Return the lock queue entry that holds the place in line for the command `submission`, or
+        None if there is none. `footprint` holds the keys that the command reads and writes.
         """
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
         if reservation is not None:
             return reservation
+        # A blocked request has no id in the queue. Its retry is recognized by using the same keys.
         waiter = self._entries.get(footprint)
         # A client that can reserve must not take the turn that is kept for one that cannot.
         is_foreign = waiter is not None and waiter.has_yielded and submission.may_reserve

@@ -87,23 +87,23 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether `key` may be read, which is the case unless a transaction has locked it
-        for writing.
+        """Return whether `key` may be read. It may not if a transaction has locked it for writing,
+        because that transaction may already have committed in another partition.
 
-        That transaction may already have committed in another partition. A client that has seen the
-        commit must not read the old value here.
-
-        A lock is ignored if it was acquired after `asked_at`, the Raft log timestamp (ms) at which
-        the read first arrived. Otherwise each retry of the read could be blocked by a newer lock.
+        For a retried read, pass the time of the first attempt as `asked_at` (ms, on the Raft
+        group's clock). Only locks acquired up to that time then block the read.
         """
         writer = self._writers.get(key)
+        # A transaction that locked the key after `asked_at` had not committed when the read
+        # started, so the old value is a correct result. If such locks counted, each retry could be
+        # blocked by a newer one.
         return writer is None or self._since[writer] > asked_at
 
     def may_write(self, key: bytes) -> bool:
-        """Return whether `key` has no lock.
+        """Return whether `key` may be written: no transaction has locked it for reading or writing,
+        and it is not in a range that a transaction has locked for reading.
 
-        A transaction's reads must stay valid until it is decided. This includes absent keys and
-        gaps in ranges, which prevents phantoms.
+        Keys that do not exist can be locked too, which prevents phantom reads.
         """
         return (
             key not in self._writers
@@ -114,12 +114,11 @@ class LockTable:
     def may_read_range(self, start: bytes, range_end: bytes) -> bool:
         """Return whether no key in [`start`, `range_end`) has a write lock. Locks on keys that do
         not exist yet also count.
-
-        Unlike in :meth:`may_read`, locks acquired after the read arrived count too. Otherwise the
-        result could combine the old value of a locked key with a write made after the lock's
-        transaction was acknowledged. To keep a range read from waiting forever, it gets priority
-        over new writers (see ``lock_queue.py``).
         """
+        # Unlike `may_read`, this cannot ignore locks acquired after the read started. Suppose that
+        # a transaction locks key A here and commits in another partition. Its client then writes
+        # key B, before A is updated here. A range read would return the new B with the old A. To
+        # keep range reads from starving, `lock_queue.py` gives them priority instead.
         return not any(is_in_range(key, start, range_end) for key in self._writers)
 
     def written_since(self, start: bytes, range_end: bytes) -> int:

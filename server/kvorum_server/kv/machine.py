@@ -87,7 +87,7 @@ NO_LIMITS = UserLimits()
 class KvMachine:
     """The replicated state machine of a key-value partition.
 
-    ``tokens`` is the token range of the partition's keys, or None for all keys.
+    ``tokens`` is the range of key hashes that the partition owns, or None if it owns all keys.
     """
 
     __slots__ = (
@@ -486,8 +486,11 @@ class KvMachine:
             return self._with_range_limit(rejection.result())
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
-        """Reserve the keys that a transaction will use, which gives the transaction priority on
-        them over later requests. Raise a LOCKED error if the keys are not available yet.
+        """Queue a transaction for the keys that it will use, so that it has priority over later
+        requests. The keys are not locked.
+
+        Raise a LOCKED error if the transaction must still wait for its turn. The transaction keeps
+        its place in the queue, and its client retries the request.
         """
         if len(request.ticket) != TICKET_BYTES:
             raise Rejection(
@@ -525,12 +528,10 @@ class KvMachine:
 
     def release_commands(self, users: set[int], count_max: int) -> list[Submission]:
         """Return commands that close the client sessions and revoke the leases owned by the user
-        ids in `users`.
-
-        At most `count_max` of each kind are returned.
-
-        Each command names the owner, so a late copy cannot end another user's lease of the same id.
+        ids in `users`. At most `count_max` commands of each kind are returned.
         """
+        # Each command runs as the owner. By the time it is applied, the lease may be gone and
+        # another user may have created one with the same id. That lease must not be revoked.
         sessions = islice(self._sessions.owners.owned_by(users), count_max)
         leases = islice(self._leases.owners.owned_by(users), count_max)
         return [
@@ -544,8 +545,9 @@ class KvMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return the requests that this group must send to complete unfinished cross-partition
-        transactions.
+        """Return the requests that this partition's leader must send to complete unfinished
+        cross-partition transactions. For example, a request may notify another partition of a
+        commit.
         """
         if self._transactions.are_finished:
             return ()

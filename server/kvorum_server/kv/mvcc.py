@@ -160,9 +160,7 @@ class Versions:
         """Finish the writes of the current command, and return the key-value store's revision. The
         revision increases by one if the command wrote any key.
 
-        Revisions work as in etcd. An empty group is at revision 1, and the first write creates
-        revision 2. All writes of one command share a revision. A key's version restarts at 1 after
-        a delete. No current row has a later revision than the group.
+        As in etcd, an empty store is at revision 1, and all writes of one command share a revision.
         """
         if self._changed:
             self.revision += 1
@@ -244,9 +242,11 @@ class Versions:
             yield unescape(row_key[PREFIX_BYTES:]), version
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
-        """Return the encoded version of `key` that the current log entry wrote at `revision`. That
-        entry's writes are still in memory, in a list of buffers. `chunk` is the index of the buffer
-        to search.
+        """Return the record (value and metadata) that was written to `key` at `revision` by the log
+        entry that is being applied.
+
+        That entry's writes are still in memory, in a list of buffers. `chunk` is the index of the
+        buffer to search.
         """
         parts = self._chunks[chunk]
         for place in range(1, len(parts), 3):
@@ -268,6 +268,7 @@ class Versions:
         old = self._current(current)
         revision = self.revision + 1
         if old is None:
+            # As in etcd, the version number restarts at 1 if a deleted key is created again.
             create_revision, previous, number, old_lease = revision, 0, 1, 0
             self.added += key >= FIRST_KEY
         else:
@@ -342,8 +343,8 @@ class Versions:
         number: int,
         lease: int,
     ) -> bytes:
-        """Record a write to `key` as a watch event of the log entry being applied. Return the key's
-        new version, encoded.
+        """Add a watch event for a write to `key` by the log entry that is being applied. Return the
+        bytes to store for the key: its metadata followed by `value`.
         """
         size = EVENT.size + len(key) + VERSION.size + len(value)
         parts = self._chunks[-1]
@@ -362,21 +363,20 @@ class Versions:
     def _supersede(
         self, escaped: bytes, old: bytes, mod: int, revision: int, chunk: int, offset: int
     ) -> None:
-        """Save `old`, the version of a key that is overwritten or deleted at `revision`, for reads
-        at earlier revisions.
+        """Save the previous value of a key that is overwritten or deleted at `revision`, so that
+        reads at earlier revisions can find it.
 
-        `escaped` is the key in its storage encoding, and `mod` is the revision that wrote `old`.
-        Every readable version has exactly one row: the key's current row or a history row.
-
-        The history row normally points to the stored watch event that holds the value. That event
-        exists until its revision is compacted. If `mod` is already compacted, the row holds a copy
-        of the value instead. This choice must not depend on whether the event was actually deleted
-        yet, because that differs between replicas.
+        `old` holds that value and its metadata, and `mod` is the revision that wrote it. `escaped`
+        is the key in its storage encoding.
         """
         self.superseded_bytes += len(old)
         if self.recent is not None:
             self.replaced[escaped, revision] = old
         row_key = self._history_prefix + escaped + REVISION.pack(mod)
+        # The watch event of revision `mod` already contains the value, so a pointer to it is
+        # normally enough. Compaction copies the value into this row before it deletes that event.
+        # If `mod` is already compacted, store a copy now. Do not check whether the event still
+        # exists: each replica deletes events at its own pace.
         if mod <= self.compacted_revision:
             self._write(row_key, None, INLINE + old)
         else:

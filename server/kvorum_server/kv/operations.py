@@ -239,28 +239,29 @@ class Operations:
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
         """Delete each lease listed in `expire`, with its keys, if its deadline has passed.
 
-        The deadline is checked again because the lease may have been renewed since the leader
-        proposed this command.
-
-        Stop at a lease that has more keys than the rest of `budget` allows. A later command handles
-        that lease, so that its keys are deleted together.
+        `budget` limits how many keys this command may delete. Leases that exceed the limit are left
+        for a later command.
         """
         keys_max = budget.keys_left
         for identity in expire.leases:
             lease = self._leases.find(identity)
+            # The lease may have been renewed since the leader proposed this command.
             if lease is None or lease.deadline > self._leases.stamp:
                 continue
+            # The next command starts with a full budget, so it can delete this lease's keys
+            # together.
             if budget.keys_left < min(keys_max, lease.keys):
                 break
             self._end_lease(identity, budget)
         result.done.SetInParent()
 
     def _end_lease(self, identity: int, budget: Budget, *, whole: bool = False) -> int:
-        """Delete the keys attached to the lease with the id `identity`, as many as `budget` allows,
-        and return their number. The lease is deleted with its last key.
+        """Delete the keys attached to the lease with the id `identity`, and return how many were
+        deleted. At most ``budget.keys_left`` keys are deleted. The lease is deleted with its last
+        key.
 
-        Locked keys remain, and so does the lease, until their transaction finishes. With `whole`, a
-        locked key raises LOCKED instead.
+        Keys that a transaction has locked are skipped. If `whole` is true, a locked key instead
+        causes a LOCKED error, and nothing is deleted.
         """
         keys = self._leases.keys(identity, budget.keys_left)
         if self._locks.held:

@@ -108,30 +108,30 @@ class Queries:
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
         """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
-        That transaction may already have committed.
+        Reads at a past revision are never blocked. `arm` is the kind of query, such as "get".
 
-        `arm` is the kind of query, such as "get". A range read is checked in full, because its
-        later pages are read at the same revision. Reads of past revisions need no check.
-
-        The error includes `log_time`, which the client sends back as ``asked_at`` when it retries.
-        A retried single-key read ignores locks acquired after that time. A retried range read gets
-        priority over new writers.
+        The error includes the current time `log_time`. A retry of the query passes that time as
+        ``asked_at``, so that newer locks cannot block the query forever.
         """
         try:
             if arm == "get" and not query.get.revision:
+                # A retry ignores the locks acquired after its first attempt.
                 self._locks.check_read(query.get.key, query.asked_at or NOW)
             elif arm == "range" and not query.range.revision:
+                # Check the whole range, not only the first page, because later pages are read at
+                # the same revision. A blocked retry is queued ahead of new writers.
                 self._check_range(query, log_time)
         except Rejection as rejection:
             rejection.error.log_time = log_time
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Raise a LOCKED error if `query`, a read that accepts stale data, covers a write-locked
-        key. Only locks acquired at or before the time ``query.asked_at`` count. `arm` is the kind
-        of query, such as "get".
+        """Raise a LOCKED error if `query`, a read that accepts stale data, covers a key that has
+        been locked for writing since the time ``query.asked_at`` or earlier. `arm` is the kind of
+        query, such as "get".
 
-        Transactions that prepared later are ignored, because they were not committed at that time.
+        Newer locks are ignored, because the read only has to include the writes committed by that
+        time.
         """
         if arm == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)

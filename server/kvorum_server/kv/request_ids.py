@@ -41,8 +41,11 @@ FULL = encoded_error(
 
 
 def check_request(submission: Submission, arm: str | None) -> None:
-    """Raise Rejection if the client command `submission` has an invalid request id, or is of a kind
-    that allows none. A request id lets the server recognize a retry.
+    """Validate the request id of the client command `submission`. A request id lets the server
+    recognize a retry. Call this only for a command that has one.
+
+    Raise Rejection if the id is malformed, if the command also belongs to a session, or if the
+    command type `arm` does not support request ids.
     """
     request = submission.request
     if submission.session:
@@ -145,22 +148,25 @@ class RequestIds:
 
         After None, the caller applies the command and passes its result to ``keep``.
 
-        Each user has its own ids, and also sees those stored while auth was disabled.
+        `user` is the sender's user id, or 0 if auth is disabled. Different users can use the same
+        request id independently.
         """
+        # Also look for a result stored without a user, because auth may have been enabled since the
+        # first attempt.
         for name in (_name(request, user), request.id) if user else (request.id,):
             for period in (self._period, self._period - 1):
                 row = self._overlay.get(self._row_key(period, name)) if period >= 0 else None
                 if row is not None:
                     return row[DIGEST_BYTES:] if row.startswith(request.digest) else REUSED
+        # Auth may have been disabled since the first attempt. The result is then stored under a
+        # user id that the retry no longer carries.
         if not user and (answer := self._answer_to_any_user(request)) is not None:
             return answer
         return FULL if self._bytes >= self._bytes_max else None
 
     def _answer_to_any_user(self, request: RequestId) -> bytes | None:
-        """Return the cached result of the command with the request id `request`, or None if there
-        is none. The result may belong to any user.
-
-        This serves a request that is retried after auth was disabled.
+        """Search the cached results of all users for the command with the request id `request`.
+        Return the first match, or None if there is none.
         """
         stem = _stem(request)
         after = stem[:-1] + bytes([stem[-1] + 1])
@@ -183,8 +189,8 @@ class RequestIds:
         self._bytes += self._size(key, row)
 
     def finish_entry(self) -> None:
-        """Store the total size of the results that are cached for retries, if the log entry just
-        applied has changed it.
+        """Call this after applying a log entry. It saves the total size of this cache of command
+        results to storage, if that size has changed.
         """
         if self._bytes != self._written:
             self._overlay.put(self._prefix, REQUEST_BYTES.pack(self._bytes))

@@ -105,8 +105,8 @@ REVISION_MAX = 2**63 - 1
 
 
 class HistoryKind(enum.IntEnum):
-    """The first byte of a stored past version of a key, which identifies its format. Values are on
-    disk: never renumber.
+    """The first byte of a stored past version of a key, which identifies its format. The numbers of
+    this enum are written to disk, so they must never change.
     """
 
     POINTER = 0

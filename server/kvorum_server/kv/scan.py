@@ -60,9 +60,9 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return the number of keys processed plus the number of items returned by the current
-        command or query. `config` supplies the initial limits, from which the remaining counts are
-        subtracted.
+        """Return how much of this budget has been used: the number of keys processed plus the
+        number of items returned. `config` must be the configuration that the budget was created
+        with.
         """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left

@@ -285,14 +285,12 @@ class SessionTable:
         return self._stamp - session.last_stamp > self._idle_ms
 
     def _write(self, session: Session) -> None:
-        """Store the results that the current log entry added to `session` in a new storage row.
-        Delete older rows whose results the client has all acknowledged.
+        """Store the results that the current log entry added to the client session `session` in a
+        new storage row. Delete older rows that are no longer needed because the client has
+        acknowledged their results.
 
-        A session gets one row for every log entry that uses it. The newest row is always kept,
-        because it records when the session was last used.
-
-        Only the oldest and the newest of the earlier rows are checked, so each deletion takes
-        constant time. The number of remaining rows is at most twice ``session_window``.
+        A row is written even if there are no new results, because it records when the session was
+        last used.
         """
         assert session.last_index < self._index, "one row per session and entry"
         results = session.results
@@ -304,6 +302,10 @@ class SessionTable:
             parts += (SESSION_RESULT.pack(sequence, len(result)), result)
         parts.append(encoded_owner(session.owner))
         rows, below = session.rows, session.acknowledged_below
+        # Delete acknowledged rows only from the two ends of the list, so that each deletion takes
+        # constant time. An acknowledged row in the middle stays until it reaches an end. A session
+        # still has at most 2 * `session_window` rows, where `session_window` is the limit on its
+        # unacknowledged commands.
         while rows and rows[0][1] < below:
             self._overlay.delete(self._row_key(session.identity, rows.popleft()[0]))
         while rows and rows[-1][1] < below:

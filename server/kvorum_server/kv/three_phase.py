@@ -5,6 +5,9 @@ is: **a transaction commits only after all participants have pre-committed.** A 
 prepared may therefore *drop* (abort) the transaction on its own. A group that has pre-committed may
 not; it asks the others to pre-commit. If they all do, the transaction commits. If one has dropped
 it, all drop it.
+
+The group that decides to commit or abort notifies all other participants. It keeps the outcome
+until they have applied it (see ``decisions.py``), so they need not keep it themselves.
 """
 
 from collections.abc import Container, Iterator
@@ -37,15 +40,11 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks this Raft group's attempt to find out whether a three-phase transaction has committed.
+    """Tracks an attempt to find out whether a three-phase transaction has committed, after one
+    participant reported that it has no record of the transaction.
 
-    This group has pre-committed the transaction, but the participant ``group`` has no record of it.
-    That participant may have aborted the transaction, notified the others before they had prepared,
-    and then deleted its record.
-
-    This group therefore queries the remaining participants. If the transaction committed, one of
-    them keeps that outcome until this group has finished. If none has it, the transaction was
-    aborted.
+    ``group`` is the Raft group that sent this report. The remaining participants are queried, and
+    the transaction is aborted if none of them reports a commit.
     """
 
     group: GroupId
@@ -53,9 +52,8 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return the command that aborts a three-phase transaction, if every other participating
-        Raft group has ruled out a commit. Otherwise return None. `phase` is the transaction's
-        stored state.
+        """Return a command that aborts the transaction ``phase.transaction``, once all queried Raft
+        groups have replied that they know of no commit. Until then, return None.
         """
         if self.pending:
             return None
@@ -63,12 +61,9 @@ class InDoubt:
 
 
 class Phases:
-    """Stores the state of the unfinished three-phase commit transactions that one Raft group has
-    prepared.
-
-    The group that decides to commit or abort a transaction notifies all other participants. It
-    keeps the outcome until they have finished (see ``decisions.py``), like the coordinator in
-    two-phase commit. The other participants therefore need not keep the outcome.
+    """Stores the progress of each unfinished transaction that uses three-phase commit in one Raft
+    group. It records which groups take part in the transaction, and which of them are known to have
+    pre-committed it.
     """
 
     __slots__ = ("_group", "_in_doubt", "_overlay", "_patience_ms", "_phases", "_prefix", "_space")
@@ -191,6 +186,10 @@ class Phases:
                 return Submission(drop=Drop(transaction=identity, dropped_by=group))
             is_unknown = result.error.code == INVALID_REQUEST and level >= 2
             if is_unknown and identity.number in self._phases:
+                # `group` has deleted its record, after either a commit or an abort. (It can abort
+                # and notify the others before they prepare, so they may not know.) A group that
+                # decided to commit keeps that outcome until every participant has applied it. If no
+                # participant reports a commit, the transaction was therefore aborted.
                 in_doubt = InDoubt(group, set(self.others(identity.number)) - {group})
                 self._in_doubt[identity.number] = in_doubt
                 return in_doubt.conclusion(phase)

@@ -185,12 +185,11 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Validate a transaction's reads, and return its writes as unconditional puts and deletes,
-        which cannot fail.
+        """Check that a transaction can commit in this Raft group, and return its writes as puts and
+        deletes that cannot fail. `part` holds the transaction's reads and writes in this group.
 
-        `part` holds the transaction's reads and writes in this Raft group. Raise a LOCKED error if
-        an earlier request is waiting for the same keys, or if the transaction reads a key whose
-        lease has expired.
+        Raise Rejection if it cannot commit now. For example, a key may have changed since the
+        transaction read it, or an earlier request may have priority on the same keys.
         """
         if self.must_yield:
             raise yielded()
@@ -289,15 +288,15 @@ class Transactions:
     # --- As the primary ---
 
     def decide(self, decide: Decide, result: Result, budget: Budget) -> None:
-        """Commit or abort a transaction in the Raft group that decides its outcome. If the commit
-        is rejected, the transaction is permanently aborted.
+        """Commit or abort a transaction in the Raft group that decides its outcome. Before
+        requesting a commit, the client must have prepared the transaction in all other
+        participating groups.
 
-        At the commit, all of the transaction's reads are still valid. Other groups have locked
-        their keys, and this method validates the reads in this group.
+        Raise Rejection if the commit fails, for example because of a conflict or because the
+        transaction's deadline has passed. The transaction is then permanently aborted.
 
-        A transaction that is undecided at its deadline (``not_after``) is aborted, and a late
-        command cannot change that. Stored outcomes are deleted after a retention period. A command
-        that arrives even later gets an error that reports an unknown outcome.
+        Outcomes are stored only for a limited time. A command that arrives after that time gets an
+        error that reports an unknown outcome.
         """
         identity = decide.transaction
         self._check_primary(identity)
@@ -341,7 +340,7 @@ class Transactions:
         """Commit a transaction if ``decide.commit`` is true, and abort it otherwise. Store and
         return the outcome.
 
-        A commit that is rejected is recorded as an abort.
+        If the commit fails, for example because of a conflict, store an abort and raise Rejection.
         """
         identity, participants = decide.transaction, tuple(decide.participants)
         if not decide.commit:
@@ -358,6 +357,8 @@ class Transactions:
                 )
             if participants:
                 self._check_capacity()
+            # This validates the reads in this group. The reads in the other groups are still valid,
+            # because those groups have locked the keys.
             part = TransactionPart(writes=self._make_intents(decide.part, budget))
         except Rejection:
             self._decisions.record(identity, ABORTED, self.stamp, participants)
@@ -392,15 +393,16 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Return the outcome of a transaction for which no decision is stored.
+        """Determine the outcome of a transaction for which no commit or abort is stored. Return
+        PENDING until the transaction's deadline, and ABORTED afterwards.
 
-        The outcome is PENDING until the transaction's deadline, and ABORTED afterwards. It is
-        FORGOTTEN once a stored decision would have been deleted.
+        Return FORGOTTEN if the deadline passed more than ``transaction_outcome_retention_ms`` ago,
+        because the record of a commit may have been deleted by then.
 
-        If the deadline is more than ``transaction_ms_max`` in the future, abort the transaction
-        now. That abort is stored, so that a later command cannot commit the transaction.
+        If the deadline is too far in the future to be valid, store an abort and return ABORTED.
         """
         if self._deadline_is_too_far(identity):
+            # The deadline becomes valid as time passes. The stored abort prevents a commit then.
             self._decisions.record(identity, ABORTED, self.stamp, ())
             return ABORTED
         if self.stamp <= identity.not_after:
@@ -409,9 +411,11 @@ class Transactions:
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
     def _deadline_is_too_far(self, identity: TransactionId) -> bool:
-        """Return whether the transaction's deadline is over ``transaction_ms_max`` away.
+        """Return whether the transaction's deadline is more than ``transaction_ms_max`` in the
+        future.
 
-        Only the deciding group may call this, because the deadline is in its log time.
+        This Raft group must be ``identity.primary``, because each group has its own clock and the
+        deadline refers to that group's clock.
         """
         return identity.not_after > self.stamp + self._config.transaction_ms_max
 

@@ -78,8 +78,11 @@ class TxnExecution:
             raise
 
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """Run the success or the failure operations of the etcd-style `txn`, as `path` selects, and
-        store their results in `result`. Each operation sees the writes of earlier ones.
+        """Run one branch of the etcd-style `txn`, and store the results of its operations in
+        `result`. Each operation sees the writes of earlier ones.
+
+        `path` holds the outcome of the compares of `txn` and of its nested txns, which selects the
+        success or the failure branch of each.
         """
         answer = result.txn
         answer.succeeded = path.succeeded
@@ -136,12 +139,10 @@ class TxnExecution:
                 raise Rejection(ErrorCode.MALFORMED, "an operation of the transaction is empty")
 
     def _check_put(self, key: bytes) -> None:
-        """Raise Rejection if an earlier operation of this Txn command has already changed `key`.
-
-        Most duplicate writes are rejected before the command enters the log. That check cannot know
-        the keys that a lease revocation deletes, or the key of a put that appends the revision to
-        it. This method therefore checks only the writes that follow one of these two operations.
-        """
+        """Raise Rejection if an earlier operation of this Txn command has already changed `key`."""
+        # Duplicate writes to keys that the command names are rejected before it enters the log. A
+        # check is needed here only after an operation whose keys were unknown then: a lease
+        # revocation, or a sequential put (which appends the revision to its key).
         if self._has_unnamed_keys:
             self._operations.check_written(key)
 

@@ -117,8 +117,8 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """Remove `watch` from this set of watches. Store the set's current position in the event
-        history in `watch`, so that it can resume from there.
+        """Remove `watch` from this set of watches. Update ``watch.position`` to the first event
+        that the set has not processed, so that the watch can resume from there.
         """
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
@@ -275,12 +275,11 @@ class GroupWatches:
         `effort` is the amount of work allowed. Each event that is read or queued uses some of it.
         Return the amount that is left. If none is left, the next call continues with the next
         event.
-
-        Watches at the same position in the history advance together. Half of `effort` goes to the
-        watches that are furthest ahead, so that a slow catch-up never delays them. The other half
-        goes to those furthest behind, which merge with the watches that they reach. Ten thousand
-        watches that resume at different positions therefore read the history only once.
         """
+        # Spend half of the effort on the watches that are furthest ahead, so that a slow catch-up
+        # never delays them. Spend the rest on those furthest behind. When they reach the position
+        # of other watches, both continue as one watch group. Many watches that resume at different
+        # positions thus share one pass over the history.
         for foremost, reserve in ((True, effort - effort // 2), (False, 0)):
             while effort > reserve:
                 due = bisect_left(self._positions, changes.next_position)
@@ -315,9 +314,8 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the event history position of the nearest set of watches that is ahead of
-        `watch_group`. Return the constant ``NOWHERE`` if there is none. Watches at the same
-        position form one set.
+        """Return the position of the next set of watches that the set `watch_group` will catch up
+        with as it reads newer events. Return the constant ``NOWHERE`` if there is no such set.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE

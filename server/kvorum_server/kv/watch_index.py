@@ -3,6 +3,10 @@
 Single-key watches are in a dictionary. Watches on the same range share a *span*, and the spans are
 stored in a centered interval tree (Edelsbrunner, 1980). The order of results depends only on the
 order in which watches were added and removed.
+
+The tree is immutable. Spans added since it was built are kept separately and scanned linearly. A
+span stays in the tree after its last watch is removed, so a paused watch can resume cheaply.
+``find`` rebuilds the tree when too many spans are new or have no watches.
 """
 
 from collections.abc import Iterator
@@ -63,12 +67,10 @@ class IntervalNode(Generic[AnyWatcher]):
 
 
 class WatchIndex(Generic[AnyWatcher]):
-    """Watches, indexed by key range.
+    """An index that finds the watches whose key range contains a given key.
 
-    The tree is immutable. Spans added since it was built are kept separately and scanned linearly.
-    ``find`` rebuilds the tree when there are too many new or unused spans. Adding and removing a
-    watch is therefore cheap, especially if its span already exists, as when a watch is paused and
-    resumed.
+    Adding and removing a watch is cheap, because the index is reorganized only occasionally, during
+    ``find``.
 
     >>> from collections import namedtuple
     >>> Range = namedtuple("Range", "key range_end")

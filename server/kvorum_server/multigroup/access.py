@@ -55,9 +55,9 @@ class Access:
     """Authenticates and authorizes requests on one node, using the node's copy of the cluster's
     users and roles.
 
-    `requires_tls` is true if the node accepts only TLS connections. Auth can be enabled only on
-    such nodes. A node that accepts plaintext can therefore serve requests before it has learned the
-    cluster's auth setting.
+    `requires_tls` is true if the node accepts only TLS connections. Such a node rejects requests
+    until it has learned whether auth is enabled. Other nodes need not wait, because auth cannot be
+    enabled while a node accepts plaintext.
     """
 
     def __init__(
@@ -100,14 +100,14 @@ class Access:
     @property
     def is_enforced(self) -> bool:
         """Whether requests must be authorized. This is true if auth is enabled. On a node that
-        requires TLS, it is also true while the node does not know whether auth is enabled.
-
-        The node cannot know before its first contact with the catalog leader, or while its catalog
-        state is lost.
+        requires TLS, it is also true while the node does not know whether auth is enabled, for
+        example just after startup.
         """
         accounts = self._accounts
         if accounts is not None and accounts.enabled:
             return True
+        # The auth setting is stored in the catalog (the metadata group). It is unknown until this
+        # node first contacts that group's leader, and while the local replica has lost its state.
         return self._requires_tls and (accounts is None or self._fresh_at is None)
 
     @property
@@ -190,9 +190,10 @@ class Access:
 
     def token_end(self, token: str) -> int | Error | None:
         """Return the expiry time of the login token `token`, on the cluster's clock. Return an
-        Error if the token is invalid.
+        Error if the token fails verification.
 
-        The result is None if auth is disabled or `token` is not a token.
+        Return None if auth is disabled, or if the client has not logged in. In the latter case,
+        `token` is empty or holds only a user name.
         """
         accounts = self._accounts
         if accounts is None or not accounts.enabled or not token or claimed_user(token) is not None:
@@ -290,9 +291,11 @@ class Access:
     def authorizer(
         self, request: Proposed | Queried, replica: Replica
     ) -> Authorizer | Error | None:
-        """Return the Authorizer for requests to `replica`, or None if auth is disabled.
+        """Return an Authorizer that checks a client's permissions for `request`, a batch of
+        commands or queries for `replica`. Return None if auth is disabled.
 
-        A returned Error applies to every request in `request`.
+        Return an Error instead if the whole batch must be rejected, for example because the client
+        is not logged in.
         """
         if not self.is_enforced:
             return None
@@ -331,14 +334,13 @@ class Access:
     def check_capability(
         self, identity: Identity | None, capability: Capability | None
     ) -> Error | None:
-        """Return an error if `identity` lacks `capability`, else None.
-
-        If `capability` is None, any authenticated user is accepted.
-
-        Status checks use the last known permissions, so they work while the catalog has no leader.
+        """Return an error if the user `identity` lacks `capability`, else None. If `capability` is
+        None, any authenticated user is accepted.
         """
         if not self.is_enforced:
             return None
+        # Accept a stale copy of the permissions in these two cases, so that status requests still
+        # work while the catalog (the metadata group) has no leader.
         permissions = self.permissions(identity, as_known=capability in (None, "status"))
         if isinstance(permissions, Error):
             return permissions

@@ -64,21 +64,23 @@ class Checkpoints:
         """The numbers of checkpoints that have started and finished since the node started."""
 
     def request(self) -> None:
-        """Make a checkpoint due, even if nothing has changed."""
+        """Request a checkpoint (a flush of the applied state to disk) at the next opportunity, even
+        if nothing has changed.
+        """
         self._is_requested = True
 
     def check_logs(self, *, disk_full: bool) -> None:
         """Request a checkpoint (a flush of the applied state to disk) if a Raft log must be
         compacted. Called once per timer tick.
 
-        A log must be compacted if it exceeds ``log_bytes_max``, because it then accepts no new
-        entries. It must also be compacted if an operator has marked one of its entries to be
-        skipped, because a new replica would apply that entry.
-
-        Counting the bytes appended since the last checkpoint would not detect every oversized log.
-        A log also holds entries that were unapplied at that checkpoint or were loaded at startup.
+        A log must be compacted if it exceeds ``log_bytes_max``, or if it contains an entry that an
+        operator told this node to skip.
         """
         self._is_disk_full = disk_full
+        # An oversized log accepts no new entries. Check its actual size, because `_log_bytes` omits
+        # the entries that were loaded at startup or were unapplied at the last checkpoint. A
+        # skipped entry must be removed because a new replica would receive it from this log and
+        # apply it, without knowing that it was skipped.
         self._is_overdue = any(
             (
                 replica.consensus.log_bytes > self._config.log_bytes_max
@@ -122,9 +124,6 @@ class Checkpoints:
         - A Raft log must be compacted, or :meth:`request` was called.
         - The disk is full, data has changed, and a second has passed. Deleted data frees its space
           only after a checkpoint.
-
-        The ``CheckpointTaken`` record and the resulting log compactions are stored in one atomic
-        write.
         """
         if self._begun_at is None:
             self._begun_at = now
@@ -155,8 +154,8 @@ class Checkpoints:
         """Record in the write-ahead log that the applied state is now flushed to disk, then compact
         the Raft logs.
 
-        `noted` maps each group to its replica's key prefix number and applied index at the start of
-        the flush. Skip a replica that has since been removed, lost its data or installed a
+        `noted` maps each Raft group to its replica's storage id and applied index at the start of
+        the flush. A replica is skipped if it has since been removed, lost its data or installed a
         snapshot.
         """
         self._wanted = False
@@ -165,10 +164,12 @@ class Checkpoints:
             (replica, index)
             for group, (space, index) in noted.items()
             if (replica := self._replicas.get(group)) is not None
+            # Installing a snapshot gives the replica a new storage id (`space`).
             and replica.space == space
             and not replica.consensus.rebuilding
         ]
         applied = tuple((replica.group, index) for replica, index in saved)
+        # This record and the log compactions below are stored in one atomic write.
         outbox.records.append(CheckpointTaken(applied))
         sizes = [replica.consensus.log_bytes for replica in self._replicas.values()]
         bytes_max = fair_share(sizes, self._config.log_bytes_max)
@@ -176,8 +177,10 @@ class Checkpoints:
             replica.compact_log(index, bytes_max, outbox)
 
     def begin(self) -> int | None:
-        """Return the sequence number of a storage engine flush to start, or None if none is needed
-        or one is running.
+        """If a flush of the storage engine is needed and none is running, mark one as running and
+        return a new id for it. Otherwise return None.
+
+        The caller must perform the flush, and then pass the id to :meth:`done`.
         """
         if self._in_flight is not None or not self._waiting:
             return None
