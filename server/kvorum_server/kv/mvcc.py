@@ -255,8 +255,8 @@ class Versions:
                 return version
         raise DamagedRows(
             self.space,
-            f"the stored history of a key refers to revision {revision}, but its event is missing "
-            "from storage",
+            f"the stored history of a key refers to revision {revision}, but the change event of "
+            "that revision is missing from storage",
         )
 
     # --- Writing ---
