@@ -269,10 +269,11 @@ class Transition:
 
 @dataclass(slots=True)
 class Served:
-    """Latency metrics for a batch of completed requests. All requests in the batch have the same
-    operation and arrival time.
+    """The times at which a batch of completed requests reached each processing stage. The node
+    computes latency metrics from these times.
 
-    Timestamps are in seconds on the node's monotonic clock; 0 = not applicable.
+    All requests in the batch have the same operation and arrival time. Times are in seconds on the
+    node's monotonic clock, or 0 for a stage that does not apply.
     """
 
     group: GroupId

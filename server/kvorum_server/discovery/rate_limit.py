@@ -32,10 +32,8 @@ class RateDecision(enum.Enum):
 class RateLimit:
     """Limits the DNS queries per second, both in total and per source network.
 
-    The ``now`` arguments are monotonic time in seconds.
-
-    Fixed one-second windows allow twice the limit around a window boundary, but need little memory:
-    a window tracks no more networks than it has answered queries.
+    The counts are reset at the start of each second, so a burst that spans a reset can reach twice
+    the limit. The ``now`` arguments are monotonic time in seconds.
 
     >>> limit = RateLimit(total_max=100, network_max=1)
     >>> [limit.admit("10.0.0.1", 7.0 + step).name for step in (0.0, 0.1, 0.2, 1.0)]
@@ -47,14 +45,13 @@ class RateLimit:
         self._network_max = network_max
         self._second = -1
         self._total = 0
+        # A network gets an entry only when one of its queries is answered, so there are at most
+        # `total_max` entries. Counting in fixed one-second windows needs no other memory.
         self._networks: Counter[str] = Counter()
 
     def admit(self, source: str, now: float) -> RateDecision:
-        """Return whether to answer, drop or redirect to TCP a DNS query from address `source`.
-
-        A legitimate client may share a network that is over its limit. Every second query from such
-        a network is therefore redirected to TCP, where the source cannot be spoofed. That response
-        is no longer than the query.
+        """Count a DNS query from the IP address `source`, and return how to handle the query:
+        answer it, drop it, or tell the client to retry over TCP.
         """
         if int(now) != self._second:
             self._second, self._total = int(now), 0
@@ -63,6 +60,9 @@ class RateLimit:
         beyond = self._networks[network] - self._network_max
         if beyond >= 0:
             self._networks[network] += 1
+            # A legitimate client may be in a network that is over its limit. Every second query is
+            # therefore redirected to TCP, where the source cannot be spoofed. A redirect has no
+            # more bytes than the query, so it cannot amplify an attack.
             if beyond % 2 == 0:
                 return RateDecision.DROP
         if self._total >= self._total_max:

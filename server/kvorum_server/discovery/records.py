@@ -94,7 +94,7 @@ class Records:
         return dns.name.from_text(text, self._zone)
 
     def exists(self, name: Name) -> bool:
-        """Return whether `name`, or a name below it, exists."""
+        """Return whether this zone contains the DNS name `name` or a subdomain of that name."""
         return name in self._by_name
 
     def find(self, name: Name, kind: RdataType) -> list[bytes]:

@@ -100,13 +100,12 @@ class AuthService:
     # --- Authentication ---
 
     async def _authenticate(self, context: Context) -> None:
-        """Exchange a password for a token.
-
-        The caller is anonymous, so the limits on logins apply instead of those on users' calls.
-        """
+        """Serve etcd's ``Authenticate`` call: verify a user name and password, and send a token."""
         request = parse(etcd.AuthenticateRequest, await context.exchange.read() or b"")
         is_enabled, caller = self._manager.access.is_enforced, context.exchange.caller
         with _login_errors(None if is_enabled else NOT_ENABLED):
+            # The client is not logged in yet, so the limits on a user's calls do not apply.
+            # `_logins` enforces its own limits on login attempts.
             identity = await self._logins.check(request.name, request.password, caller)
             token = self._logins.issue(identity)
         response = etcd.AuthenticateResponse(header=context.header(), token=token)
@@ -367,7 +366,11 @@ def _user_name(context: Context) -> str | None:
 
 @contextlib.contextmanager
 def _login_errors(failure: Failure | None = None) -> Iterator[None]:
-    """Convert LoginRejected to an EtcdError with `failure`, or else with etcd's equivalent."""
+    """Convert a LoginRejected exception from the ``with`` block to an EtcdError.
+
+    `failure`, if given, is the gRPC status and message to report. By default, wrong credentials are
+    reported with etcd's standard error, and other rejections keep their own status and reason.
+    """
     try:
         yield
     except LoginRejected as rejection:

@@ -28,7 +28,8 @@ TXN: Final = whole_result("txn")
 class Binding:
     """The state that is shared by all calls of one gRPC method by one user on one connection.
 
-    ``open_task`` returns the handler that serves a call in a task instead.
+    Simple calls are served through callbacks. For any other call, ``open_task`` creates a handler
+    that runs in an asyncio task.
     """
 
     def __init__(

@@ -26,12 +26,16 @@ class EtcdError(sdk.KvorumError):
 
 
 def etcd_failure(status: Status, text: str) -> Failure:
-    """Return an error that etcd defines. `text` omits etcd's common prefix."""
+    """Build a gRPC error in etcd's format, with `status` and the message "etcdserver: " +
+    `text`.
+    """
     return Failure(status, f"etcdserver: {text}")
 
 
 def kvorum_failure(status: Status, text: str) -> Failure:
-    """Return an error that etcd does not have. Its prefix shows that it comes from kvorum."""
+    """Build a gRPC error with `status` and the message "kvorum: " + `text`. Use this for errors
+    that have no equivalent in etcd.
+    """
     return Failure(status, f"kvorum: {text}")
 
 

@@ -145,15 +145,17 @@ def _known_fields(document: object, descriptor: Any) -> dict[str, Any]:
 
 
 def _checked_base64(value: object, field: str) -> str:
-    """Return `value` without line breaks, or raise EtcdError if it is not base64.
+    """Validate that `value` is a base64 string, and return it without line breaks.
 
-    ``json_format`` drops invalid characters, so a plain-text key would become a different key.
+    Raise EtcdError if `value` is invalid. `field` is the JSON field name for the error message.
     """
     reason = f"the field {field!r} must be a string in standard base64 with padding"
     if not isinstance(value, str):
         raise invalid_json(reason)
     text = value.replace("\r", "").replace("\n", "")
     try:
+        # Protobuf's JSON parser silently drops characters that are not base64. Without this check,
+        # a key that was sent as plain text would be decoded to a different key.
         binascii.a2b_base64(text, strict_mode=True)
     except ValueError:
         raise invalid_json(reason) from None

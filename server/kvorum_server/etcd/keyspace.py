@@ -24,11 +24,14 @@ RESERVED_KEY: Final = kvorum_failure(
 
 
 class Keyspace:
-    """Converts between the keys that etcd's clients use and the keys that kvorum stores, which may
-    have a prefix. Also fills in etcd's response headers.
+    """Converts between the keys that etcd's clients use and the keys that kvorum stores. Also fills
+    in etcd's response headers.
 
-    Raise EtcdError if the node has not joined a cluster yet, or if the cluster has several
-    partitions and `tag` is empty.
+    `tag` is the value of the ``--etcd-tag`` option. If it is set, stored keys get the prefix
+    ``{tag}``, which puts them all in one partition.
+
+    The constructor raises EtcdError if the node has not joined a cluster yet, or if the cluster has
+    several partitions and `tag` is empty.
     """
 
     def __init__(self, manager: ReplicaManager, tag: str) -> None:
@@ -51,7 +54,12 @@ class Keyspace:
     # --- Keys ---
 
     def stored_key(self, key: bytes) -> bytes:
-        """Return the stored form of etcd's `key`. Raise EtcdError if it is empty or reserved."""
+        """Convert an etcd client's `key` to the key that kvorum stores, by adding the configured
+        key prefix, if any.
+
+        Raise EtcdError if `key` is empty or starts with a zero byte, which is reserved for internal
+        keys.
+        """
         if not key:
             raise EtcdError(EMPTY_KEY)
         if key.startswith(RESERVED):
@@ -59,8 +67,11 @@ class Keyspace:
         return self.prefix + key
 
     def stored_range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-        """Return the stored form of etcd's key range. The result excludes the reserved keys, so
-        that deleting all keys does not break kvorum's locks and queues.
+        """Convert the `key` and `range_end` of an etcd request to a (start, end) range of kvorum
+        keys, by adding the configured key prefix, if any.
+
+        The range excludes kvorum's internal keys, so that deleting all keys does not break kvorum's
+        locks and queues.
         """
         if not key or not range_end:
             return self.stored_key(key), b""
@@ -74,7 +85,9 @@ class Keyspace:
         return stored.startswith(self.prefix) and stored >= self.prefix + FIRST_KEY
 
     def visible_key(self, stored: bytes) -> bytes:
-        """Return the key under which etcd's clients see the stored key `stored`."""
+        """Convert the kvorum key `stored` to the key that etcd's clients see, by removing the
+        configured key prefix, if any.
+        """
         return stored.removeprefix(self.prefix)
 
     def fill_key_value(self, target: etcd.KeyValue, item: wire.Item) -> None:
@@ -90,8 +103,11 @@ class Keyspace:
     # --- Headers ---
 
     def observe(self, route: Route) -> None:
-        """Update the Raft term and the revision that etcd response headers report. `route` holds
-        the values last received from other nodes. The reported values never decrease.
+        """Update the Raft term and the revision that etcd response headers report. Neither value
+        ever decreases.
+
+        `route` is this node's routing state for a partition. It records the latest term and
+        revision seen in that partition's responses.
         """
         self._term = max(self._term, route.term)
         self._revision = max(self._revision, route.revision)

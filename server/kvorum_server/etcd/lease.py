@@ -56,7 +56,11 @@ class LeaseService:
         raise EtcdError(TIMED_OUT)
 
     async def _keep_alive(self, context: Context) -> None:
-        """Respond to each renewal in order. Renewals that arrive together share one log entry."""
+        """Serve etcd's ``LeaseKeepAlive`` stream: renew the lease that each request names, and
+        respond in request order.
+
+        Requests that arrive together are written to the Raft log as one entry.
+        """
         requester, batch_max = context.requester, self._config.lease_keep_alives_max
         requests: asyncio.Queue[int | Exception | None] = asyncio.Queue(batch_max)
         with requester.limits.watches.hold(requester.connection, requester.identity):

@@ -109,7 +109,9 @@ class MaintenanceService:
     async def _defragment(
         self, context: Context, request: etcd.DefragmentRequest
     ) -> etcd.DefragmentResponse:
-        """Return the disk space of compacted history on this node, which keeps serving."""
+        """Serve etcd's ``Defragment`` call: free the disk space that compacted history occupies on
+        this node. The node keeps serving requests meanwhile.
+        """
         if error := await self._reclaims.reclaim({}):
             raise EtcdError(kvorum_failure(Status.RESOURCE_EXHAUSTED, error))
         return etcd.DefragmentResponse(header=context.header())
@@ -137,7 +139,9 @@ class MaintenanceService:
 
 
 async def _remote_leader(context: Context) -> int:
-    """Query all nodes, and return the id of the one that leads etcd's partition, or 0."""
+    """Query all nodes to find the leader of the partition that stores the etcd API's keys. Return
+    the leader's node id, or 0 if no leader is found.
+    """
     status = await context.client.cluster_status(timeout=min(context.timeout(), STATUS_SECONDS))
     claims = [
         (replica.term, node.identity)

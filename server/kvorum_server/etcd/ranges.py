@@ -22,16 +22,20 @@ MEDIUM_BYTES = 8 << 20
 
 
 class _MustRestart(Exception):
-    """The response must be discarded, because the client's connection cannot accept it yet."""
+    """Aborts a large range read because the client's connection has too much unsent data.
+
+    ``RangeReader`` catches this exception and frees the partial response. It repeats the read when
+    the connection can send again.
+    """
 
 
 class Reservation:
     """Reserves memory while one range response is built. Call :meth:`close` before sending the
     response.
 
-    A large response cannot grow while its client's connection has too much unsent data. If
-    `can_restart` is true, the partial response is then discarded and built again later, so that it
-    blocks no other call. Otherwise the call waits for a limited time.
+    `can_restart` selects what happens to a large response if the client's connection has too much
+    unsent data. If true, :meth:`grow` raises ``_MustRestart``, and the caller must repeat the read
+    later. If false, :meth:`grow` waits for the connection, and raises Busy on timeout.
     """
 
     def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
@@ -60,8 +64,8 @@ class Reservation:
     async def start(self) -> None:
         """Wait until the node and the connection have capacity for a multi-page range response.
 
-        Call this before adding keys to the response, because the number of waiting calls is not
-        limited.
+        Call this while the response is still empty. Any number of calls may wait here, so their
+        partial responses could otherwise exhaust the node's memory.
         """
         while True:
             self.close()
@@ -86,6 +90,7 @@ class Reservation:
         while size_bytes > MEDIUM_BYTES and not self._has_lock:
             self._is_large = True
             if self._can_restart and not self._can_send():
+                # Waiting here would keep the reserved memory from other calls.
                 raise _MustRestart
             await self._wait_for_capacity()
             await self._acquire_lock()
@@ -239,8 +244,10 @@ async def _read_page(
 async def _read_past_page(
     context: Context, span: Span, selection: Selection | None
 ) -> wire.RangeResult:
-    """Read the first page of the key range `span` at its past revision. Try a stale read first, and
-    use a linearizable read if the replica has not reached that revision.
+    """Read the first page of the key range `span`, as it was at revision ``span.revision``.
+
+    Try a stale read first, and use a linearizable read if the replica has not reached that
+    revision.
     """
     try:
         return await _read_page(context, span, selection, is_stale=True)

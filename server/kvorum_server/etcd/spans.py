@@ -94,11 +94,11 @@ class CountCache:
             self._counts.popitem(last=False)
 
     def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
-        """Return a cached key count from which the number of keys in the range `span` can be
-        derived, or None if there is none.
+        """Look up a cached key count that helps to count the keys in the range `span`. Return None
+        if there is none.
 
-        The cached range must end where `span` ends, in scan order. The result includes the
-        difference between the two ranges.
+        The count may be for a range that starts at a different key (or ends at one, if `is_reverse`
+        is true). The caller must then correct the count as ``KnownCount`` describes.
         """
         found = self._counts.get(_cache_key(user, span, is_reverse))
         if found is None:

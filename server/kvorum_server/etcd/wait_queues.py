@@ -39,8 +39,11 @@ DEFAULT_TTL_SECONDS: Final = 60
 
 
 class _WaitingContext(Context):
-    """The context of a call that waits for a lock or an election. It ignores the client's deadline,
-    because the client's key must still be deleted from the wait queue after a timeout.
+    """The request context of an etcd call that waits for a lock or an election.
+
+    Requests that the node sends to the cluster for this call use a fixed timeout instead of the
+    client's deadline. The node can therefore still remove the client from the wait queue after that
+    deadline.
     """
 
     def timeout(self) -> float:
@@ -66,7 +69,10 @@ def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> E
 
 def candidates_of(name: bytes, *, limit: int = 0) -> etcd.RangeRequest:
     """Return a range request that lists the clients that hold or wait for the lock or election
-    `name`. Each client is one key, and the oldest comes first. Values are omitted if `limit` is 0.
+    `name`. Each client is one key, and the oldest comes first.
+
+    By default, the request reads all keys without their values. With a positive `limit`, it reads
+    up to `limit` keys with their values.
     """
     return etcd.RangeRequest(
         key=name + b"/",
@@ -126,11 +132,11 @@ class WaitQueues:
     async def acquire(
         self, context: Context, name: bytes, lease: int, value: bytes, *, if_deleted: Failure
     ) -> Candidate:
-        """Add the client's key to the wait queue of the lock or election `name`. Wait until that
-        key is first in the queue, and return the key's state.
+        """Add the client's key to the wait queue of the lock or election `name`, and wait until
+        that key is first in the queue. Return a ``Candidate`` that describes the key.
 
-        Fail with `if_deleted` if the key is deleted first. If the wait fails or is cancelled,
-        delete the key.
+        Raise ``EtcdError(if_deleted)`` if the key is deleted during the wait. If the wait fails or
+        is cancelled, remove the key from the queue.
         """
         # A cancelled write may still be applied, so its result is needed to undo it.
         joining = asyncio.create_task(self._join(context, name, lease, value))
@@ -228,8 +234,11 @@ class WaitQueues:
 def _find(
     queue: Sequence[etcd.KeyValue], key: bytes, lease: int, revision: int
 ) -> Candidate | None:
-    """Look up a client's `key` in the wait queue of a lock or an election. Return the key's state
-    and its predecessor, or None if the key is missing. `queue` was read at `revision`.
+    """Look up a client's `key` in `queue`, the wait queue of a lock or an election as read at
+    `revision`.
+
+    Return a ``Candidate`` with the key's revisions and the key just ahead of it in the queue.
+    Return None if `key` is not in the queue.
     """
     predecessor = b""
     for entry in queue:

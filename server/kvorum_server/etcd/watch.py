@@ -320,7 +320,9 @@ class WatchStream:
             self._end(error)
 
     def paused(self, watcher: Watcher, size: int) -> None:
-        """Resume `watcher` when the stream has capacity for a response of `size` bytes."""
+        """Record that the watch `watcher` has paused because it could not send or buffer `size`
+        bytes of events. This stream resumes the watch later, when there is capacity to send them.
+        """
         self._paused[watcher] = size
         self._has_paused.set()
 

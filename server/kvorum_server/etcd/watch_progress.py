@@ -49,8 +49,10 @@ class ProgressRequests:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that the watch `watcher` has reported its progress or has ended. If it was the
-        last one to do so, try to respond to the client's progress requests.
+        """Record that the watch `watcher` has reported its progress or has ended.
+
+        Once all watches of the gRPC stream have reported, respond to the client's progress
+        requests. The response is postponed if a watch is still behind or the send buffer is full.
         """
         if watcher in self._awaited:
             self._awaited.remove(watcher)

@@ -50,7 +50,10 @@ class Responder(Protocol):
         ...
 
     def paused(self, watcher: "Watcher", size: int) -> None:
-        """Resume `watcher` when the stream has capacity for a response of `size` bytes."""
+        """Notify this stream that the watch `watcher` has paused because it could not send or
+        buffer `size` bytes of events. The stream must resume the watch later, when there is
+        capacity to send them.
+        """
         ...
 
     def reported(self, watcher: "Watcher") -> None:
@@ -80,7 +83,8 @@ class Buffers:
         """Record that `watcher` now buffers `size` bytes of events. Return False if the node's
         memory limit is exceeded and the watch must discard those events.
 
-        The watch that has been buffering the longest may exceed the limit, so that it completes.
+        The watch that has been buffering the longest is exempt from the limit, so that at least one
+        watch can always make progress.
         """
         self.total_bytes += size - self._sizes.get(watcher, 0)
         if not size:
@@ -150,7 +154,8 @@ class Watcher:
     def complete_revision(self, store_revision: int) -> int:
         """Return the revision up to which the client has been sent every event of this watch.
 
-        Return 0 if the watch starts in the future. The store has reached `store_revision`.
+        `store_revision` is the current revision of the key-value store. Return 0 if the watch
+        starts at a future revision, later than ``store_revision + 1``.
         """
         if self._batches:
             return _revision_of(self._batches[0].events[0]) - 1

@@ -152,12 +152,18 @@ def add_deleted(
 
 
 class MissingRead(NamedTuple):
-    """A range read in a txn whose keys must be fetched separately after the txn. ``spans`` are the
-    key ranges to read, each with its revision.
+    """A range read in an etcd transaction that the transaction's result does not fully answer,
+    because the range is too large or is read at a past revision.
+
+    The node reads the key ranges in ``spans`` after the transaction, and adds their keys to the
+    response through ``selection``.
     """
 
     selection: Selection
     spans: list[Span]
+    """The parts of the range, each with the revision at which to read it. Keys that the transaction
+    wrote before this read need a later revision than the other keys.
+    """
 
 
 class TxnConversion:

@@ -86,9 +86,11 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the client library's ``Caller``, which sends this user's requests to the cluster.
+        """Return the object through which this node forwards the user's requests to the cluster.
 
-        Raise ClientClosed if the node is stopping and has no open client for the user.
+        The node runs one embedded kvorum client per user, and the returned ``Caller`` is part of
+        that client. Raise ClientClosed if the client cannot be created because the node is
+        stopping.
         """
         return self.clients.get(self._key, self.identity).caller
 
@@ -119,10 +121,10 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Send this gRPC call's request to the cluster. The `caller` argument is the client library
-        object that routes requests to nodes.
+        """Forward the request of this incoming gRPC call to the cluster.
 
-        `caller` must already have loaded the mapping from keys to partitions.
+        `caller` is the request sender of the node's embedded kvorum client. It must already have
+        loaded the mapping from keys to partitions.
         """
 
     @abstractmethod
@@ -197,8 +199,10 @@ class DirectCall(ABC):
     # --- LocalRequest ---
 
     def rejected(self, error: wire.Error) -> None:
-        """Handle the `error` that this node's replica returned, by retrying the request through the
-        client library. A permission error ends the call instead.
+        """Handle the `error` with which this node's replica rejected the request.
+
+        Retry the request on whichever node can serve it. If `error` is a permission error, return
+        that error to the gRPC client instead.
         """
         self._is_local = False
         try:
@@ -344,12 +348,12 @@ class DirectRead(DirectCall):
         self._send()
 
     def writable(self) -> None:
-        """Run the ``Get`` again once the connection can send. The first response was discarded
+        """Run the ``Get`` again, now that the connection can send. The first response was discarded
         because the connection's send buffer was full.
-
-        The retry uses a new handler, because the dispatcher may still refer to this one.
         """
         self._release()
+        # The client library may still hold this object for the first read, and relies on done() to
+        # see that this read has ended. The second read therefore needs a new object.
         again = self._call.handler = self._restarted()
         self._call.received_at = self._requester.loop.time()
         again.received(self._message)
@@ -402,7 +406,8 @@ class DirectWrite(DirectCall):
         """Send the write `command` to the cluster. `message` is the gRPC request from which it was
         built.
 
-        `command` must be the only command in ``_batch``.
+        The caller must have created `command` with ``self._batch.submissions.add()``, and must add
+        no other command to that batch.
         """
         self._size_bytes = len(message)
         if self._requester.origin:

@@ -133,8 +133,11 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield a temporary ``AsyncClient`` that acts as the caller's user and can watch keys on
-        this node. The shared client from ``client`` sends watches only to other nodes.
+        """Yield a temporary ``AsyncClient`` for watching keys on behalf of the remote user
+        `caller`.
+
+        Use this method instead of :meth:`client` for watches. A client from :meth:`client` can
+        watch keys only on other nodes, not on this one.
         """
         client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
         try:

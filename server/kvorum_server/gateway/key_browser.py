@@ -43,8 +43,8 @@ async def list_keys(
     """Return up to `limit` keys that start with `prefix` and sort after ``prefix + after``. Any
     replica may serve the read, so the result may be stale.
 
-    Keys that contain `delimiter` after the prefix are combined into one entry, unless `delimiter`
-    is empty.
+    A non-empty `delimiter` groups keys like directories. For example, with the prefix ``a/`` and
+    the delimiter ``/``, the keys ``a/b/1`` and ``a/b/2`` are listed as the single entry ``a/b/``.
     """
     last = prefix + after if after else None
     if delimiter:

@@ -42,8 +42,8 @@ class LocalRequest(Protocol):
         ...
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether this request has waited too long for this node's replica at time `now`. If
-        so, it is retried through the client library.
+        """Return whether, at time `now`, this request has waited too long for a response from this
+        node's replica. An overdue request is retried, possibly on another node.
         """
         ...
 
@@ -182,10 +182,12 @@ class LocalRequests:
                 request.rejected(error)
 
     def close(self) -> None:
-        """Stop waiting for this node's replicas at shutdown. Each pending request is retried
-        through the client library, and fails when that library is closed.
+        """Stop waiting for responses from this node's replicas, because the node is shutting down.
+        Reject each pending request with the error code UNCERTAIN (outcome unknown).
         """
         self._batches.clear()
+        # A rejected request passes itself to the client library for a retry. The gateway closes
+        # that library next, which fails the request.
         self._reject(list(self._pending), Error(code=UNCERTAIN))
         if self._timer is not None:
             self._timer.cancel()

@@ -18,8 +18,10 @@ Interrupt: TypeAlias = Callable[[Error | None], None]
 
 
 class Interrupted(Exception):
-    """The node has ended a running call. ``error`` is the authorization error of its caller, or
-    None if the node is stopping.
+    """The node has ended a running gRPC call, because the client is no longer authorized or because
+    the node is stopping.
+
+    ``error`` is the authorization error in the first case, and None in the second.
     """
 
     def __init__(self, error: Error | None) -> None:
@@ -52,11 +54,11 @@ class OpenStreams:
         *,
         is_endless: bool,
     ) -> Iterator[None]:
-        """Register a running gRPC call for the duration of a ``with`` block. If the client loses
-        its permission to call the RPC `method` meanwhile, run the callback `interrupt`.
+        """Monitor the authorization of a running gRPC call during a ``with`` block. Run the
+        callback `interrupt` if the client loses its permission to call the RPC `method`.
 
-        A call that `is_endless` is also interrupted when the node stops; raise ClientClosed if the
-        node is already stopping.
+        Set `is_endless` for a call that may run indefinitely, such as a watch. `interrupt` then
+        also runs when the node stops, and ClientClosed is raised if the node is already stopping.
         """
         if self._is_stopping and is_endless:
             raise ClientClosed()

@@ -44,8 +44,11 @@ async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Js
 async def _transactions(
     client: AsyncClient, denial: str | None
 ) -> tuple[Sequence[TransactionInfo] | None, str]:
-    """Return the prepared but unfinished transactions, or None if they are unavailable. Also return
-    the reason if access to them was denied.
+    """List the cluster's prepared but unfinished transactions, and return the pair (transactions,
+    denial reason).
+
+    The first item is None if the request fails. The second is empty unless permission was denied.
+    If the caller passes a known reason in `denial`, no request is sent.
     """
     if denial is not None:
         return None, denial

@@ -68,7 +68,9 @@ async def _describe(client: AsyncClient, kind: str, prefix: RecipeKey) -> Json:
 
 
 async def _contenders(client: AsyncClient, kind: str, prefix: RecipeKey) -> list[Json]:
-    """Return the first clients that hold or wait for a lock or leadership, in order of arrival."""
+    """Return the clients that hold or wait for a lock or leadership, oldest first. The list has at
+    most ``ENTRIES_MAX`` entries.
+    """
     modes = {"": prefix}
     if kind == "read_write_lock":
         modes = {"read": prefix + b"read/", "write": prefix + b"write/"}

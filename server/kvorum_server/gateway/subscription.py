@@ -67,8 +67,10 @@ class EventEncoder:
         return EventBatch(events, self._encode(events))
 
     def split(self, batch: EventBatch, count: int) -> tuple[EventBatch, EventBatch]:
-        """Split `batch` into two batches after its first `count` events. The result is cached in
-        `batch`, so that other subscribers can reuse it.
+        """Split `batch` into two batches after its first `count` watch events.
+
+        The result is cached, because several watches may share `batch` and split it at the same
+        point.
         """
         parts = batch.parts.get(count)
         if parts is None:
@@ -99,8 +101,8 @@ class Subscriber(Protocol):
         ...
 
     def deliver(self, batch: EventBatch) -> None:
-        """Handle a `batch` of watch events. The subscription will not deliver these
-        events again.
+        """Receive the next `batch` of watch events. Each event is delivered only once, so an
+        implementation must process or store the whole batch.
         """
         ...
 
@@ -158,8 +160,9 @@ class ProgressListener:
         asyncio.get_running_loop().call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Schedule the ``wake`` callback, because the request for a watch progress notification has
-        failed.
+        """Stop waiting for a watch progress notification, because the request for it has failed.
+
+        Ignore `exception`, and schedule the same callback as on success.
         """
         self.set_result(None)
 
@@ -329,20 +332,23 @@ class Subscription:
             position.advance(relay.next_revision())
 
     def prefer_local_replicas(self, is_current: Callable[[int], bool]) -> None:
-        """Restart the watch if this node can now serve a partition whose events come from another
-        node. The other node may no longer have a replica of that partition.
+        """Switch this watch from other nodes to this node's own replicas where possible.
 
-        `is_current` takes a partition's group id, and returns whether this node has a current
-        replica of that partition.
+        `is_current` takes a partition's group id. It returns whether this node has a replica of
+        that partition that is in contact with its leader.
         """
+        # Switch even if the relay seems to work, because the other node may have lost its replica
+        # of the partition. Attaching again tries the local replicas first.
         if any(is_current(position.group) for position in self._relays):
             self.detach()
             self.attach()
 
     def check_relays(self, silence_seconds_max: float) -> None:
-        """Check the partitions that are watched through other nodes. Raise TooStale if one has sent
-        nothing for `silence_seconds_max` plus a grace period. The client can then resume the watch
-        on another node.
+        """Raise TooStale if another node that forwards events for this watch has stopped
+        responding. The client can then resume the watch elsewhere.
+
+        A node counts as unresponsive if it has sent neither events nor progress notifications for
+        `silence_seconds_max` plus a grace period.
         """
         for position, relay in self._relays.items():
             # The library probes an idle node, and then waits as long again for the response.

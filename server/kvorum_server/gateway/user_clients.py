@@ -43,8 +43,10 @@ class UserClients:
         """Return the cached client that sends requests as the user `identity`, and create it if
         needed. `key` identifies that user in the cache.
 
-        An idle client may be closed at the next ``await``. Raise ClientClosed if the user has no
-        client yet and the node is stopping.
+        The cache may close idle clients, so the caller must not keep the result across an
+        ``await``. Use :meth:`using` to keep a client longer.
+
+        Raise ClientClosed if the user has no client yet and the node is stopping.
         """
         client = self._clients.get(key)
         if client is None:

@@ -29,8 +29,6 @@ def encode_changes(events: list[WatchEvent]) -> bytes:
 def _encode_resume(group: int, revision: int) -> bytes:
     """Serialize a watch response (``Changes``) without events. It only tells the client to resume
     partition `group` at `revision`.
-
-    Such messages can be concatenated, because protobuf parses the result as one message.
     """
     return api.Changes(resume={group: revision}).SerializeToString()
 
@@ -74,6 +72,8 @@ class GrpcOutput:
         revision in each partition from which the client could resume the watch, taken from
         `positions`.
         """
+        # Protobuf merges concatenated messages, so the client receives one `Changes` message with
+        # the events and the resume revision of every partition.
         resume = b"".join([_encode_resume(one.group, one.revision) for one in positions])
         if batch is None:
             self._call.send(resume)
@@ -101,8 +101,11 @@ class WatchCall:
         """Send watch events to the client until the call is cancelled. While there are no events,
         send a progress notification about every `progress_seconds`.
 
-        `is_current` returns whether this node has a current replica of a partition. Raise the
-        KvorumError that ends the watch.
+        `is_current` returns whether this node has a replica of a given partition that is in contact
+        with its leader.
+
+        Raise a KvorumError if the watch fails, for example Compacted if its events are no longer
+        stored.
         """
         self._output.send(None, self._subscription.positions)
         while True:

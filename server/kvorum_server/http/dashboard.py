@@ -147,9 +147,11 @@ class Dashboard:
     # --- Data ---
 
     def _api(self, handler: ApiHandler, client_for: Client | None = None) -> Handler:
-        """Wrap `handler` to run with the caller's permissions and to respond with JSON.
+        """Wrap `handler` as an HTTP endpoint that runs with the logged-in user's permissions and
+        responds with JSON.
 
-        `client_for` provides the handler's client. The default is the user's shared client.
+        `client_for` provides the kvorum client that is passed to `handler`. By default, all
+        requests of one user share one client.
         """
         client_for = client_for or self._gateway.client
 

@@ -21,7 +21,9 @@ class Check:
 
     @property
     def fails_probe(self) -> bool:
-        """Whether this check is required and has failed."""
+        """Whether this health check makes the liveness or readiness probe fail. A failed check does
+        so only if it is marked as ``required``.
+        """
         return self.required and bool(self.failure)
 
 

@@ -65,10 +65,9 @@ class OverLimitProtocol(asyncio.Protocol):
 
 
 class ProbePortProtocol(FollowedProtocol):
-    """The asyncio protocol for connections to the health probe port. They always count as
-    unauthenticated.
+    """The asyncio protocol for a connection to the health probe port.
 
-    The limits for unauthenticated connections therefore apply to it.
+    Every connection to this port counts against the node's limits for unauthenticated connections.
     """
 
     def __init__(

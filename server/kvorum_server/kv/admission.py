@@ -47,16 +47,15 @@ TXN_TOTAL_FACTOR = 8
 class Admission:
     """Validates client commands against a node's limits before they are appended to the log.
 
-    Keys that start with a zero byte are reserved. If a letter follows, they belong to client
-    library recipes (locks, queues...); otherwise they belong to the system. A *range* may start
-    anywhere, so that it can cover the whole key space.
+    Keys that start with a zero byte are reserved for the system, and are rejected. The exception is
+    a zero byte followed by a letter, which the client library uses for locks and queues. A key
+    range may start at a reserved key, so that it can cover all keys.
 
     Among the operations of one txn branch, including both branches of nested txns, no key may be
     put twice, or both put and deleted. An increment counts as a put.
 
-    With several partitions, a key whose token belongs to another partition is rejected. Keys never
-    move between partitions, so apply need not check again. A range may span partitions; each
-    partition handles its own keys.
+    `tokens` is the range of key hashes that this partition owns. A key that hashes to another
+    partition is rejected. A key range may span partitions; each partition handles its own keys.
 
     >>> admission = Admission(Config())
     >>> admission.admit(Submission(put=Put(key=b"greeting", value=b"hello"))) is None
@@ -69,6 +68,8 @@ class Admission:
 
     def __init__(self, config: Config, tokens: TokenRange | None = None) -> None:
         self._config = config
+        # Keys never move between partitions, so the partition of a key is not checked again when
+        # the command is applied.
         self._tokens = tokens
         self._checks: dict[str, Callable[[Any], None]] = {
             "put": self._put,
@@ -181,17 +182,17 @@ class Admission:
         _written(txn.failure)
 
     def _count(self, txn: Txn, count: int, *, used: int, depth: int) -> int:
-        """Validate the etcd-style transaction `txn` and those nested in it. Return `count` plus the
-        number of their operations and compares.
+        """Validate the etcd-style transaction `txn` and the transactions nested in it.
 
-        `used` is the part of the limit ``transaction_operations_max`` that the enclosing
-        transactions have consumed. Each consumes the length of its longest list: compares, success
-        or failure.
+        `count` is the number of operations and compares seen so far. Return `count` plus the number
+        found in `txn`, including its nested transactions.
         """
         limit = self._config.transaction_operations_max
         _at_most(
             self._config.transaction_depth_max, "transaction_depth_max", depth, "nested levels"
         )
+        # Two limits apply. `used` adds up the longest list of this txn and of each txn that
+        # encloses it. `count` adds up all lists of all txns in the command.
         lengths = len(txn.compares), len(txn.success), len(txn.failure)
         used, count = used + max(lengths), count + sum(lengths)
         _at_most(limit, "transaction_operations_max", used, "operations or compares")

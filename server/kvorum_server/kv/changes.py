@@ -21,18 +21,14 @@ Change = tuple[Position, bytes, bytes, int]
 
 
 class Changes:
-    """Reads the watch events of one Raft group in order, from memory or from the storage engine.
+    """Reads the watch events of one Raft group in order. The newest events come from memory, and
+    older ones from the storage engine.
 
-    The node works in *turns*. Each turn processes one batch of input, and writes the resulting rows
-    to the engine. Use this class only after that write and before the next turn.
+    The node works in *turns*. Each turn processes one batch of input, and writes the result to the
+    engine. Use this class only after that write and before the next turn.
 
-    The ``mvcc`` module keeps the events of the latest turn in memory, so a watch that is up to date
-    needs no engine read. Older events are read from the engine's event table.
-
-    Compacted rows are deleted at the start of a later turn, never in the turn that compacts them.
-    Their events and key versions are thus still readable at the end of that turn, and
-    ``oldest_revision`` lags by one turn. As a result, compaction never ends a watch that is up to
-    date.
+    A compaction takes effect for watches only in the following turn. It therefore never ends a
+    watch that is up to date.
     """
 
     __slots__ = (
@@ -53,6 +49,9 @@ class Changes:
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
+        """The compacted revision plus one, as of the last :meth:`listen`. It may be one turn out of
+        date. That is safe, because compacted data is not deleted until a later turn.
+        """
 
     @property
     def next_position(self) -> Position:
@@ -62,19 +61,21 @@ class Changes:
     def oldest_stored_revision(self) -> int:
         """Return the first revision whose watch events are all still stored.
 
-        This is normally the revision of the last compaction, which is ``oldest_revision - 1``.
-        Releases up to 0.2.0 also deleted the events of that revision. If such a release has done
-        so, the result is higher.
+        This is normally the revision of the last compaction, because compaction keeps the events of
+        that revision.
         """
         cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
         last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0
+        # `oldest_revision - 1` is the compacted revision. Releases up to 0.2.0 also deleted the
+        # events of that revision, in which case `last_deleted + 1` is higher.
         return max(self.oldest_revision - 1, last_deleted + 1)
 
     def listen(self) -> None:
-        """Start buffering new watch events in memory, so that watches need not read them from
-        storage. Discard any events buffered so far.
+        """Start a new, empty in-memory buffer for watch events, so that watches need not read new
+        events from storage.
 
-        Called when the first watch starts, and after the events of each batch are delivered.
+        Call this when the first watch starts. Call it again whenever the buffered events have been
+        delivered, to discard them.
         """
         self._versions.recent, self._versions.replaced = [], {}
         self._recent_from = self.next_position

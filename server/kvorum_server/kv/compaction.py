@@ -48,14 +48,11 @@ SLACK = 10
 class Cleaner:
     """Deletes one replica's compacted history from storage, in batches.
 
-    It reads the stored watch events, oldest first, to find the key versions to delete. It stops
-    after the last log entry whose events are all at or below the compacted revision. A row of
-    events is itself deleted if all its events are below that revision. The cost is proportional to
-    the number of writes.
+    The history consists of watch events and old versions of keys. The cleaner reads the events,
+    oldest first, to find the versions to delete. The cost is therefore proportional to the number
+    of writes.
 
-    The position reached is stored together with the deletions, so that the work resumes there, even
-    after a restart. Otherwise every batch would have to skip the storage engine's tombstones for
-    the rows that were deleted earlier.
+    The cleaner saves its position in storage, and continues from there after a restart.
     """
 
     __slots__ = (
@@ -79,11 +76,11 @@ class Cleaner:
         """The key of the last event row that was visited but kept."""
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
-        """Delete one batch of compacted history, and return whether more may be left.
+        """Delete one batch of the history that compaction at `compacted_revision` has made
+        obsolete. Return whether more may be left.
 
-        A batch is about `events_max` watch events up to `compacted_revision`, plus the key versions
-        that they replaced; large events count as several. A storage row holds several events and is
-        never deleted in part.
+        `events_max` is a soft limit on the number of watch events to process in this call. Large
+        events count as several.
         """
         if self._cleared_revision == compacted_revision:
             return False
@@ -91,6 +88,9 @@ class Cleaner:
             "the compacted revision must not decrease"
         )
         start = self._event_prefix + self._cursor
+        # An event row holds events of one log entry, and its key starts with the last revision of
+        # that entry. Process the rows up to and including `compacted_revision`. Keep the rows of
+        # `compacted_revision` itself, because a watch may start there.
         first_kept = self._event_prefix + EVENT_KEY.pack(compacted_revision, 0)
         end = self._event_prefix + EVENT_KEY.pack(compacted_revision + 1, 0)
         if self._last_kept >= first_kept:
@@ -104,45 +104,45 @@ class Cleaner:
                 last_key = key
             else:
                 self._last_kept = key
+            # A row is always processed whole, so the batch may exceed `events_max`.
             if cleared >= events_max:
                 break
         else:
             self._cleared_revision = compacted_revision
         if last_key is not None:
+            # Save the position together with the deletions. Without a saved position, every batch
+            # would have to skip the storage engine's tombstones for rows deleted earlier.
             self._cursor = last_key[PREFIX_BYTES:] + b"\x00"
             self._overlay.put(self._cursor_key, self._cursor)
         return self._cleared_revision != compacted_revision
 
     def _clear(self, row: bytes, compacted_revision: int) -> int:
-        """Delete the key versions that compaction has made unreadable, for the keys of the watch
-        events in `row`. Return the number of those events.
+        """Delete the old key versions that compaction at `compacted_revision` has made obsolete.
 
-        These rules apply to each event:
-
-        1. Delete the version that the event replaced. Reads at `compacted_revision` or later see a
-           newer version.
-        2. If the event deleted its key, also delete the deletion marker, because no older version
-           remains.
-        3. If the event's own version was replaced after `compacted_revision`, copy that version
-           into its history row. It is still readable, but the event that holds its value will be
-           deleted.
-
-        A version that was replaced earlier is deleted by rule 1. A key's current version has its
-        own row, and is copied to the history when a write replaces it.
+        `row` is a stored list of watch events. Only the keys that those events changed are cleaned
+        up. Return the number of events in `row`.
         """
         overlay = self._overlay
         found = events(row)
         for previous, key, version in found:
             versions_prefix = self._history_prefix + escape(key)
             if previous:
+                # Delete the version that this event replaced. Reads at `compacted_revision` or
+                # later see a newer version.
                 overlay.delete(versions_prefix + REVISION.pack(previous))
             history_key = versions_prefix + REVISION.pack(mod_revision(version))
             if is_tombstone(version):
+                # The deletion marker is not needed, because no older version of the key remains.
                 overlay.delete(history_key)
                 continue
+            # The history row of a replaced version may only point to this event for its value. (A
+            # key's current version is stored separately, and needs no action.)
             history = overlay.get(history_key)
             if history is not None and history[0] == HistoryKind.POINTER:
                 superseding_revision = POINTER.unpack(history)[1]
+                # If the version is still readable, copy it into its history row, because the event
+                # will be deleted. Otherwise the version is deleted when this method processes the
+                # event that replaced it.
                 if superseding_revision > compacted_revision:
                     overlay.put(history_key, INLINE + version)
         return len(found)

@@ -25,8 +25,8 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether any key range of this set contains a key of `other`. For the ranges in
-        `other`, only the start keys are tested.
+        """Return whether a key range of this set contains one of the single keys of `other`, or the
+        start key of one of the ranges of `other`.
         """
         return any(
             any(is_in_range(key, start, end) for key in other.keys)

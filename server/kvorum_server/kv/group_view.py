@@ -127,8 +127,8 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
     """Return the first revision of a Raft group that is restored from a backup.
 
-    `held` is the group's revision in the backup, and `now` is a lower bound, such as the current
-    time. The result is `now` if that exceeds `held`, and ``held + bump`` otherwise.
+    `held` is the group's revision in the backup, and `now` is the preferred new revision. Return
+    `now` if it is greater than `held`. Otherwise return `held` plus the safety margin `bump`.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)
@@ -140,23 +140,22 @@ def restored_meta(saved: BackupGroup, revision_bump: int, revision_min: int = 0)
     """Return the initial log index, term, timestamp and revisions of a Raft group that is restored
     from a backup. `saved` holds the group's values in the backup.
 
-    The new revision is `revision_min` if that exceeds the saved revision. This lets an operator
-    start above earlier restores. Otherwise it is the saved revision plus `revision_bump`. Fencing
-    tokens therefore keep increasing across the restore.
+    The new revision is `revision_min` if that exceeds the saved revision, and otherwise the saved
+    revision plus `revision_bump`. The log index always increases by `revision_bump`.
 
-    All lower revisions count as compacted. A client that watches or reads at an old revision gets
-    ``Compacted``, so lost writes do not go unnoticed.
-
-    The log index also increases by `revision_bump`. Session ids are derived from log indexes, so
-    this keeps an old id from matching a new session. The term and timestamp keep their saved
-    values.
+    All revisions below the new one count as compacted. A client that watches or reads at such a
+    revision gets ``Compacted``, so lost writes do not go unnoticed.
 
     >>> restored_meta(BackupGroup(revision=7, index=9, term=3, log_time=1000), 100)
     MetaRow(index=109, term=3, stamp=1000, revision=107, compacted_revision=107, format=1)
     """
     assert revision_bump > 0, "the revision bump must be positive"
+    # Revisions serve as fencing tokens, so they must keep increasing across a restore. With
+    # `revision_min`, an operator can also skip the revisions that an earlier restore has used.
     revision = revision_after(saved.revision, revision_min, revision_bump)
     return MetaRow(
+        # Session ids are derived from log indexes. The bump keeps an old id from matching a new
+        # session.
         index=saved.index + revision_bump,
         term=max(saved.term, 1),
         stamp=saved.log_time,
@@ -248,14 +247,14 @@ def items_error(
     """Validate a batch of key-value `items` from a backup. Return an error message, or None if all
     are valid.
 
-    Their keys must ascend from `last_key`, and their leases must be in `leases`.
-
-    Digests prove that a file is unchanged; this checks that its contents form a valid state.
+    The keys must be in ascending order and greater than `last_key`. Each item's lease must be in
+    `leases`, and its revisions must not exceed ``saved.revision``.
 
     >>> item = BackupItem(b"k", b"v", 2, 9, 1, 0)
     >>> items_error(BackupGroup(group=1, revision=5), (), b"", [item])
     "the key b'k' was written at revision 9, but its group is only at revision 5"
     """
+    # The backup's checksums only prove that the file is unchanged, not that its data is valid.
     for key, _, create_revision, mod_revision, version, lease in items:
         if key <= last_key:
             return f"the keys are out of order: {key!r} follows {last_key!r}"
