@@ -169,9 +169,8 @@ class Gateway:
                     return self._open_local_stream(method, token)
                 if method == WATCH:
                     raise StreamBroken(
-                        "this node cannot serve the watch at the moment: it needs to forward the "
-                        "watch to another node, but was asked to forward it to itself; try "
-                        "another node"
+                        "this node has no usable replica of the watched partition at the moment; "
+                        "start the watch on another node"
                     )
             return await self._dial_node(address, method, token=token)
 

@@ -131,9 +131,15 @@ class Admission:
         _at_most(self._config.value_bytes_max, "value_bytes_max", len(value), "bytes of value")
         self._request(len(key) + len(value))
         if put.ignore_value and value:
-            raise _invalid("ignore_value keeps the current value; omit the value")
+            raise _invalid(
+                "ignore_value cannot be combined with a value; omit the value to keep the "
+                "current one"
+            )
         if put.ignore_lease and (put.lease or put.ttl_ms):
-            raise _invalid("ignore_lease keeps the current lease; omit lease and ttl")
+            raise _invalid(
+                "ignore_lease cannot be combined with lease or ttl; omit them to keep the "
+                "key's current lease"
+            )
         if put.ttl_ms:
             self._ttl(put.ttl_ms)
             if put.lease:
