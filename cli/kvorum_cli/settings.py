@@ -517,7 +517,7 @@ class CommandGroup(click.Group):
         return list(self.commands)
 
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the commands, then the options."""
+        """Add the list of subcommands to the ``--help`` text, followed by the list of options."""
         self.format_commands(context, formatter)
         _format_options(self, self.global_options, context, formatter)
 

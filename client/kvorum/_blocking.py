@@ -99,7 +99,8 @@ def blocking(
 def blocking(method: Callable[..., Any], twin: Twin[Any, Any] | None = None) -> Any:
     """Create a blocking version of the coroutine method `method`.
 
-    If `twin` is given, it converts the result to a blocking wrapper.
+    If `method` returns an asyncio object, pass that object's blocking wrapper class as `twin`. The
+    new method then returns an instance of `twin`.
     """
 
     def run(self: Blocking[Any], call: Callable[[], Any]) -> Any:
@@ -204,6 +205,8 @@ class Attribute(Protocol[T_co]):
     def __get__(self, twin: object, kind: type | None = None, /) -> T_co: ...
 
 
+# `of` is annotated as a callable, because type checkers treat a property such as `Lock.token` as a
+# function that takes a `Lock`.
 @overload
 def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
@@ -212,9 +215,7 @@ def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
     """Return a property for a blocking wrapper that reads the asyncio object's property `of`.
 
     `of` is read in the application's thread, so it must not modify anything or wait. If `twin` is
-    given, it converts the value to a blocking wrapper.
-
-    Type checkers treat a property such as `Lock.token` as a function that takes a `Lock`.
+    given, the property's value is wrapped in that blocking wrapper class.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -280,11 +281,8 @@ class _Exit:
     """A descriptor that provides an interrupt-safe `__exit__` for blocking context managers.
 
     A signal handler can raise an exception, such as `KeyboardInterrupt`, before the first line of
-    `__exit__` runs. An ordinary method would then skip its cleanup.
-
-    This descriptor returns a new callable for each `with` statement. The statement holds that
-    callable from before the block until after the exit. When the callable is freed, a weak
-    reference callback runs the cleanup if it was skipped.
+    `__exit__` runs. With an ordinary method, a resource such as a lock would then never be
+    released. This descriptor exits the context manager even in that case.
     """
 
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
@@ -297,6 +295,8 @@ class _Exit:
             if block.has_entered:
                 _exit(twin, block, *_interrupted())
 
+        # Each `with` statement gets its own `leave`, and holds it until the statement ends. Python
+        # then frees `leave` and calls `dropped`, which exits the block if `leave` has not done so.
         leave = functools.partial(_exit, twin, block)
         block.dropped = weakref.ref(leave, dropped)
         return leave
@@ -381,8 +381,8 @@ class BlockingEvent(Blocking[asyncio.Event]):
 class BlockingIterator(Iterator[T]):
     """The blocking wrapper for an async iterator.
 
-    A `Paged` iterator is fetched one page at a time. Other iterators report current state, so they
-    are fetched one item at a time to keep each item fresh.
+    A `Paged` iterator, such as a key scan, is fetched one page at a time. Any other iterator is
+    fetched one item at a time, because items fetched in advance could become outdated.
     """
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:

@@ -92,8 +92,8 @@ class AsyncClient(
         balancing: How to choose a node for watches and for reads with `max_staleness`. `"sticky"`
             uses one node until it fails, `"round_robin"` uses all in turn, and `"least_loaded"`
             uses the one with the fewest pending requests from this client.
-        transport: `"frames"` or `"grpc"`. gRPC is slower and is meant for networks that allow only
-            HTTP/2. It requires `pip install 'kvorum[grpc]'`.
+        transport: `"frames"` (kvorum's own protocol over TCP) or `"grpc"`. gRPC is slower and is
+            meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
             None reads `KVORUM_TLS_CA`, `KVORUM_TLS_CERTIFICATE` and `KVORUM_TLS_KEY` if they are
             set; False ignores them.
@@ -102,8 +102,9 @@ class AsyncClient(
         password: The user's password. Defaults to `KVORUM_PASSWORD_FILE` or `KVORUM_PASSWORD`.
         password_file: A file to read the password from. It is read again when a login fails.
         token: A token from an earlier login, instead of a password. Defaults to `KVORUM_TOKEN`.
-        namespace: Confine all keys and recipe names to a prefix. With `namespace="team-a"`,
-            `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads only keys under `team-a/`.
+        namespace: A prefix for all keys, and for the names of locks, queues and similar objects.
+            With `namespace="team-a"`, `kv.put("x", ...)` writes `team-a/x`, and `kv.scan()` reads
+            only keys under `team-a/`.
         tracing: Whether to record an OpenTelemetry span for each call, if the application has set a
             tracer provider.
 

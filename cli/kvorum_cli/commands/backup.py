@@ -285,8 +285,9 @@ def restore(
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node.
 
-    With --name, pass the output of one 'date +%s%6N' as --revision-min on all machines. Otherwise
-    two restores of the same file reuse fencing tokens.
+    To restore onto several machines, run this command with --name on each of them. Run
+    'date +%s%6N' once, and pass that number as --revision-min on every machine. Without
+    --revision-min, clusters restored from the same file issue the same fencing tokens.
     """
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):

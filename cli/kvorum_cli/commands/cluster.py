@@ -87,8 +87,8 @@ async def query_nodes(
     Return one `NodeView` per node. If no endpoint reports any members, query the members in
     `earlier`, which come from a previous call.
 
-    A node is marked if its cluster ID differs from the first ID that was reported. Nodes of an old
-    cluster may still be running after a recovery.
+    All nodes must report the same cluster ID as the first one. Any other node is returned with the
+    error "belongs to another cluster" instead of a status.
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
 
@@ -135,6 +135,7 @@ def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) ->
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
     for endpoint, answer in asked.items():
         if isinstance(answer, NodeStatus) and answer.cluster_id not in (b"", cluster_id):
+            # Nodes of the old cluster may still be running after a recovery.
             problem = f"belongs to another cluster, {answer.cluster_id.hex()}"
             views[endpoint] = NodeView(answer.name, endpoint, None, problem)
         elif isinstance(answer, NodeStatus):
@@ -288,8 +289,8 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
 def _reclaim(oldest: dict[int, int]) -> None:
     """Make all nodes free the disk space of compacted history, and print the results.
 
-    `oldest` maps each compacted Raft group to its oldest remaining revision. It is printed only in
-    JSON output.
+    `oldest` maps each compacted Raft group to its oldest remaining revision. This mapping is only
+    copied to the JSON output; it does not affect what is freed.
     """
     sys.stdout.flush()
     results = call(lambda client: client.reclaim_space())

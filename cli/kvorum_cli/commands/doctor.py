@@ -143,7 +143,8 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
 async def _may_list_transactions(client: AsyncClient) -> bool:
     """Return whether the user has permission to list transactions.
 
-    The caller checks this first, because a denied request would be written to the audit log.
+    Call this before listing them, so that ``kvorum doctor`` does not cause a "permission denied"
+    entry in the audit log.
     """
     try:
         identity = await client.whoami()

@@ -217,9 +217,11 @@ def promote(name: str, wait: bool) -> None:
 def remove(name: str, wait: bool) -> None:
     """Remove a member, or a node that has not joined yet.
 
-    If an expected node was to replace a member of the same name, only the expected node is removed.
     Rejected if a group would lose its quorum of connected nodes. A removed node stops
     automatically, and its data directory cannot rejoin the cluster.
+
+    After 'kvorum member replace', NAME may refer to both a member and its replacement. If the
+    replacement has not joined yet, this command cancels the replacement and keeps the member.
     """
 
     async def run(client: AsyncClient) -> bool:

@@ -110,8 +110,11 @@ def show(transaction: str) -> None:
 def resolve(transaction: str) -> None:
     """Show a transaction's outcome and when its locks end.
 
-    With the full ID (from 'AsyncClient.transaction' or an UnknownOutcome error), it also finds
-    finished transactions.
+    The outcome is pending, committed or aborted, or forgotten for a very old transaction.
+
+    For a transaction that 'kvorum transactions' lists, the first characters of the ID are enough. A
+    finished transaction requires the full ID, which you can get from 'AsyncClient.transaction' or
+    from an UnknownOutcome error.
     """
 
     async def ask(client: AsyncClient) -> tuple[str, str, TransactionInfo | None]:

@@ -112,14 +112,15 @@ def txn(file: str) -> None:
 
 
 def text_of(data: bytes, name: str) -> str:
-    """Decode `data`, the input of ``kvorum txn``, as UTF-8. Keep any invalid bytes, and print a
-    warning about them.
+    """Decode `data`, the input of ``kvorum txn``, as UTF-8. If some bytes are not valid UTF-8,
+    print a warning and preserve them as surrogate escapes.
 
-    Keys and values are bytes, so they may be intended; they may also come from a legacy encoding.
+    `name` identifies the input in the warning.
     """
     try:
         return decode_text(data)
     except ValueError as error:
+        # Only warn: the file may have the wrong encoding, but binary keys and values are valid too.
         write_note(f"{name}, {error}, unless these bytes are intended: they are used unchanged")
         return data.decode(errors="surrogateescape")
 

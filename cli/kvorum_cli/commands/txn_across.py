@@ -40,10 +40,11 @@ SPREAD = "the keys are in several partitions"
 
 
 async def run_across(client: AsyncClient, program: Txn, reason: str) -> TxnResult:
-    """Run the parsed input of ``kvorum txn`` in a transaction that may span partitions. Return a
-    `TxnResult` in which all revisions are 0.
+    """Run `program`, the parsed input of ``kvorum txn``, in a transaction that may span partitions.
+    This is the fallback when the program cannot be sent as a single request.
 
-    `reason` explains why a plain txn failed; it is used in error messages.
+    `reason` states why the single request failed, for use in error messages. The returned
+    `TxnResult` does not report revisions: its revision fields are 0.
     """
     for operation in (*program.then, *program.otherwise):
         check_operation(operation, reason)

@@ -114,8 +114,10 @@ def up(
 
 
 def _missing(cluster: LocalCluster, *, detach: bool) -> list[LocalNode]:
-    """Return the nodes of a local cluster that are not running. Raise Stop if any node is running,
-    unless `detach` is set and some nodes remain to be started.
+    """Return the nodes that ``kvorum up`` must start: those that are not running.
+
+    Raise Stop if all nodes are already running. If only some are running, raise Stop unless
+    `detach` is true. `detach` is the ``--detach`` option, which starts nodes in the background.
     """
     left_out = cluster.exclude_lost_nodes()
     if left_out:

@@ -372,8 +372,10 @@ def keys_of(right: Grant) -> str:
 def enable(admin: str | None) -> None:
     """Enable authentication and permission checks.
 
-    Rejected unless your own credentials will have the capability 'users', all nodes require TLS,
-    and all members can be reached.
+    All members must be reachable, and all nodes must require TLS.
+
+    To prevent a lockout, you must connect as a user who is allowed to manage users and roles (the
+    capability 'users'). To give yourself that permission, pass your own name to --admin.
     """
     call(lambda client: _check_enable(client, admin))
     if admin is not None:
@@ -383,14 +385,12 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Check that ``kvorum auth enable`` is safe to run. If not, raise `Stop`, which ends the
-    command with an error message.
+    """Check that ``kvorum auth enable`` is safe to run. Raise `Stop` if the user who runs the
+    command would be locked out afterwards.
 
-    The command is unsafe if the user who runs it would be locked out afterwards.
-
-    `admin` is the user named by the ``--admin`` option, or None. That option grants all permissions
-    to the admin role, so it is unsafe if other users already have that role and would gain
-    permissions through it. With that option, every node must also be reachable and require TLS.
+    `admin` is the user named by ``--admin``, or None. That option gives the user a role named
+    "admin", and grants all permissions to the role. Also raise `Stop` if other users who already
+    have the role would gain permissions.
     """
     accounts = await client.accounts()
     if admin is not None:
@@ -415,6 +415,7 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
             "enable auth",
         )
     if admin is not None:
+        # The cluster checks the nodes too, but only after --admin has changed users and roles.
         await _check_nodes(client)
 
 

@@ -44,14 +44,15 @@ class ClusterEndpoints:
         return {**self._chosen.variables, ENDPOINTS_VARIABLE: self.endpoints}
 
     def learn(self, addresses: Iterable[str]) -> None:
-        """Store `addresses` as the addresses of the current cluster members.
+        """Remember `addresses` as the addresses of the current cluster members.
 
-        Omit loopback addresses if the cluster is reached through a proxy or a forwarded port. Such
-        addresses are then valid only on the node's machine. On this machine, they could lead to a
-        different cluster.
+        If the CLI connects through a proxy or a forwarded port, this method ignores loopback
+        addresses such as 127.0.0.1.
         """
         members = dict.fromkeys(addresses)
         self._is_direct |= not set(map(_plain, self._typed)).isdisjoint(map(_plain, members))
+        # Behind a proxy, the node may run on another machine. Its loopback address would then lead
+        # to the CLI's machine instead, where a different cluster may be listening.
         self.learned = [
             one
             for one in members
@@ -59,8 +60,9 @@ class ClusterEndpoints:
         ]
 
     async def refresh(self, client: AsyncClient) -> None:
-        """Store the addresses of the cluster members, as known to `client`. This waits for the
-        cluster only if `client` has never connected.
+        """Update `self.learned` with the addresses of the cluster members that `client` knows.
+
+        If `client` has never connected to the cluster, wait until it connects.
         """
         self.learn(one for part in await client.partitions() for one in part.replicas)
 

@@ -55,7 +55,11 @@ class Schedule(NamedTuple):
 
     @classmethod
     def of(cls, ttl: float) -> Self:
-        """Return the times at which to send SIGTERM and SIGKILL, for a lease of `ttl` seconds."""
+        """Return the schedule for stopping the user's command before a lease of `ttl` seconds
+        expires.
+
+        The times for SIGTERM and SIGKILL are in seconds before the lease's expiry.
+        """
         drift = DRIFT_SHARE * ttl
         return cls(
             terminate_at=min(GRACE_SHARE * ttl, watchdog.GRACE_SECONDS) + drift,
@@ -165,11 +169,10 @@ class HeldCommand:
         self._stack = ExitStack()
 
     def _start_watchdog(self) -> subprocess.Popen[bytes]:
-        """Start the watchdog, a process that kills the user's command before its lease expires.
-
-        The watchdog runs in its own POSIX session, so signals to this process group do not reach
-        it.
+        """Start the watchdog process, which kills the user's command if this process stops renewing
+        the lease that the command depends on.
         """
+        # Use a new POSIX session, so that signals to the CLI's process group miss the watchdog.
         command = [*BARE_PYTHON, watchdog.__file__, str(self._group), self._marker]
         return subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
 

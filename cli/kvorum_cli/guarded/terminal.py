@@ -53,8 +53,8 @@ class Terminal:
             return False
 
     def lend_all(self, group: int) -> None:
-        """Move a process group to the terminal's foreground. Do nothing unless standard input,
-        output and error are all terminals.
+        """Make the process group with the ID `group` the terminal's foreground group. Do nothing if
+        standard input, output or error is not a terminal.
         """
         if all(map(os.isatty, STANDARD_STREAMS)):
             self.lend(group)

@@ -35,9 +35,8 @@ It does not start with ``KVORUM_``, because nodes validate all such variables.
 def now() -> float:
     """Return the time in seconds on a monotonic clock. Where the system supports it, the clock
     keeps counting during system suspend.
-
-    This matches ``kvorum_proto.clock``.
     """
+    # Use the same clock as kvorum_proto.clock, which is not imported so that startup stays fast.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -103,11 +102,11 @@ def end(leader: int, marker: str, until: float) -> None:
 def groups_below(leader: int, marker: str = "") -> set[int]:
     """Return the process group IDs of the process with the PID `leader` and of its descendants.
 
-    A process also counts as a descendant if it has the string `marker` in its environment. There
-    can be several groups, because interactive shells and the ``timeout`` command create new ones.
-    The caller cannot use the result to stop daemons that started a new POSIX session, or processes
-    of other users.
+    A descendant whose parent has exited is recognized by the string `marker` in its environment.
+    Such a descendant is not found if it has started a new POSIX session, as daemons do, or if it
+    belongs to another user.
     """
+    # There can be several groups: interactive shells and the `timeout` command create new ones.
     return {leader, *process_tree_of([leader], marker).values()}
 
 

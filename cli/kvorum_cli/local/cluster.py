@@ -100,7 +100,9 @@ class Manifest:
         return ",".join(node.address for node in self.nodes)
 
     def with_dns(self) -> Manifest:
-        """Return a copy in which the nodes serve DNS. Raise Stop if a DNS port is out of range."""
+        """Return a copy of this cluster configuration with DNS enabled on all nodes. Raise Stop if
+        a node's DNS port would exceed 65535.
+        """
         last_port = max(int(node.dns_address.rpartition(":")[2]) for node in self.nodes)
         if last_port > PORT_MAX:
             raise Stop(
@@ -318,12 +320,12 @@ class LocalCluster:
     def forget(self, node: LocalNode) -> None:
         """Remove `node` from the node list in ``cluster.json``, and rename its data directory.
 
-        Call this after the node was removed from the cluster's membership. If the node was added
-        after bootstrap, its name can be reused. Otherwise it stays in the servers'
-        ``--initial-cluster`` option.
+        The caller must first remove the node from the cluster's membership. The node's name can
+        then be reused, unless the cluster was originally created with this node.
         """
         self._move_aside(node, "removed")
         if not node.joined:
+            # Remember the original nodes, because --initial-cluster must keep listing them.
             self.manifest = dataclasses.replace(self.manifest, lost=(*self.manifest.lost, node))
         self._save()
 
@@ -518,9 +520,7 @@ class LocalCluster:
         return "--data", data, "--listen", node.address
 
     def _is_process_of(self, node: LocalNode, pid: int, line: str) -> bool:
-        """Return whether the command line `line` runs `node`. Any path that leads to the cluster's
-        directory matches.
-        """
+        """Return whether the process `pid`, with the command line `line`, runs `node`."""
         start = f"{re.escape(sys.executable)}|\\S+"
         found = re.match(
             f"({start}) -P -m kvorum_server --name {re.escape(node.name)} "
@@ -534,6 +534,7 @@ class LocalCluster:
         root = f"/proc/{pid}/root"
         place = f"{root}{found[2]}" if os.access(f"{root}/", os.X_OK) else found[2]
         try:
+            # Compare directories, not strings: --data may be a different path to the same place.
             return os.path.samefile(place or "/", self.directory)
         except OSError:
             return False

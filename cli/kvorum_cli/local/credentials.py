@@ -29,7 +29,9 @@ RENEWED_BEFORE = timedelta(days=30)
 
 
 def files_of_node(cluster: Path, name: str) -> Files:
-    """Return the paths of a node's certificate."""
+    """Return the paths of the TLS files of the node `name`: its certificate, its private key and
+    the CA certificate. `cluster` is the local cluster's directory.
+    """
     return Files(cluster.absolute() / DIRECTORY, name)
 
 

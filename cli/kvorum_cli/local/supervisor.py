@@ -112,12 +112,12 @@ async def run_detached(
     settings: Settings,
     directory_lock: ExitStack,
 ) -> None:
-    """Start nodes of a local cluster in the background, and wait until the whole cluster can serve
-    requests. `missing` lists the nodes to start.
+    """Start the nodes in `missing` in the background, and wait until the whole local cluster can
+    serve requests. Release `directory_lock` once the processes have started.
 
-    If no node serves, or a termination signal arrives first, stop these nodes and raise Stop. If
-    only some nodes fail, leave the others running and raise Stop. `directory_lock` is released once
-    the processes have started.
+    Raise Stop if startup fails, takes longer than `START_SECONDS_MAX`, or is interrupted by a
+    termination signal. If the cluster is at least partly working after a failure or timeout, leave
+    its nodes running. In all other error cases, stop the nodes in `missing`.
     """
     waiting = asyncio.current_task()
     assert waiting is not None, "a coroutine runs in a task"
@@ -199,7 +199,9 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
 async def run_in_foreground(
     cluster: LocalCluster, settings: Settings, directory_lock: ExitStack
 ) -> None:
-    """Start all nodes, display them until a termination signal arrives, then stop them."""
+    """Start all nodes of a local cluster, and keep printing their status. Stop the nodes when a
+    termination signal arrives.
+    """
     with _stop_signal() as stop_requested:
         try:
             cluster.start(cluster.manifest.nodes)

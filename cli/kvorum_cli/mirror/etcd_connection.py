@@ -68,8 +68,10 @@ class EtcdConnection:
         return await self._with_failover(attempt)
 
     async def watch(self, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
-        """Open one Watch stream and yield its responses. End normally if the stream breaks or
-        calls move to another endpoint; the caller then opens a new stream.
+        """Open an etcd Watch stream, send `requests` on it, and yield the responses.
+
+        The iteration ends without an error if the stream breaks, or if this connection fails over
+        to another endpoint. The caller must then open a new stream.
         """
 
         async def attempt(channel: grpc.aio.Channel, metadata: Metadata) -> tuple[str, Any]:

@@ -49,7 +49,9 @@ class EtcdStore:
         await self._connection.close()
 
     async def revisions(self, prefix: bytes) -> Revisions:
-        """Return the cluster's current revision."""
+        """Return the current revision of each partition. An etcd cluster counts as one partition,
+        so the result is ``{1: revision}``.
+        """
         request = etcd.RangeRequest(key=prefix or b"\x01", count_only=True)
         return {1: (await self._range(request)).header.revision}
 

@@ -78,7 +78,9 @@ class KvorumStore:
         return Entry(item.key, item.value, item.lease, item.mod_revision) if item else None
 
     async def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the keys with `prefix` as of `revisions`, in key order."""
+        """Yield the keys with `prefix`, in key order. `revisions` maps each partition to the
+        revision at which to read that partition.
+        """
         with self._translating_errors():
             async with self._watch(prefix, revisions) as watch:
                 async for event in watch.present():

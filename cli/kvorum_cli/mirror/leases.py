@@ -45,17 +45,20 @@ class Leases:
         return [self._converted(entry) if entry.lease else entry for entry in entries]
 
     async def renew_all(self) -> None:
-        """Renew every lease that was copied to the destination cluster. The mirror does this when
-        it stops, so that each copy lives at least as long as its original.
+        """Renew, once, every lease that ``kvorum mirror`` has copied to the destination cluster.
+
+        Call this just before the mirror exits, so that each copy has its full TTL left.
         """
         async with asyncio.TaskGroup() as group:
             for lease in self.held:
                 group.create_task(self._renew(lease))
 
     async def restore(self, copy: int) -> bool:
-        """Recreate a copied lease that has expired in the destination cluster. `copy` is the
-        lease's ID in that cluster. Return False if the original lease in the source cluster has
-        ended too.
+        """Grant the lease with the ID `copy` again, after it has expired in the destination
+        cluster.
+
+        This lease is a copy that ``kvorum mirror`` made of a lease in the source cluster. Return
+        True on success, or False if the source lease no longer exists.
         """
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
@@ -76,10 +79,11 @@ class Leases:
         self._tasks.create_task(self._keep(lease, state.ttl))
 
     async def _check_existing(self, lease: int) -> None:
-        """Raise Stop if copying a source lease would collide with a destination lease of the same
-        ID. The leases collide if the destination lease has a key that is neither mirrored nor
-        attached to the source lease.
+        """Check that the destination cluster does not use the ID of the source lease `lease` for an
+        unrelated lease. If it does, raise `Stop`, which ends ``kvorum mirror`` with an error.
         """
+        # The destination's lease is unrelated if it has a key that this mirror does not copy. The
+        # exception is a key that the source's lease has too, which another mirror may have copied.
         existing = await self._destination.lease(copied_lease(lease), with_keys=True)
         outside = {key for key in existing.keys if key not in self._scope} if existing else set()
         if outside and (original := await self._source.lease(lease, with_keys=True)):

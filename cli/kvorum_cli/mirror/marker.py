@@ -58,8 +58,10 @@ class Marker(NamedTuple):
 
     @classmethod
     def decode(cls, entry: Entry | None) -> "Marker":
-        """Parse the JSON value of `entry`. Return a `Marker` with default fields if `entry` is None
-        or its value is invalid.
+        """Parse and return the progress record that ``kvorum mirror`` stored as JSON in the
+        key-value pair `entry`.
+
+        Return an empty record if `entry` is None or its value is invalid.
         """
         try:
             marker = (
@@ -72,10 +74,11 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether the change `entry` needs no check for a write by another client.
+        """Return whether ``kvorum mirror`` may ignore the change `entry` when it searches the
+        destination cluster for writes by other clients.
 
-        `entry` is a change in the destination cluster. It needs no check if the mirror wrote it, or
-        if its revision has already been checked.
+        This is the case if the mirror made the change, or if the change's revision has already been
+        searched.
         """
         return (
             entry.revision <= self.checked
@@ -84,11 +87,11 @@ class Marker(NamedTuple):
         )
 
     def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
-        """Return a copy of this record with updated `checked` and `own_revisions` fields.
+        """Return an updated copy of this record, which ``kvorum mirror`` uses to detect writes by
+        other clients to the destination cluster.
 
-        The mirror checks that no other client writes to the destination cluster. `checked` is the
-        revision up to which that check is complete. `written` lists revisions that need no check,
-        because the mirror wrote them.
+        `checked` is the revision up to which the mirror has searched for such writes. `written`
+        lists revisions that the mirror wrote itself; they are added to those already recorded.
         """
         checked = max(checked, self.checked)
         own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
@@ -153,9 +156,14 @@ class Markers:
                 )
 
     async def claim(self, revisions: Revisions) -> None:
-        """Register this process as the only mirror that writes to the destination cluster. This
-        overwrites the bookkeeping key of each partition in `revisions`, so any other mirror stops.
+        """Register this process as the only ``kvorum mirror`` that writes these keys to the
+        destination cluster. Any earlier mirror process fails at its next write.
+
+        `revisions` maps each destination partition to the revision up to which the caller has
+        searched for writes by other clients.
         """
+        # Overwrite each partition's marker key. A mirror writes only if that key still has the
+        # value that the same mirror stored.
         for partition, checked in revisions.items():
             self._current[partition] = self._own.advanced(checked)
             entry = self._written[partition] = self._next(partition)
@@ -175,10 +183,11 @@ class Markers:
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether the change `entry` needs no check for a write by another client.
+        """Return whether ``kvorum mirror`` may ignore the change `entry` when it searches the
+        destination cluster for writes by other clients.
 
-        `entry` is a change in the destination cluster. It needs no check if a mirror wrote it, or
-        if its revision has already been checked.
+        This is the case if a mirror made the change, or if the change's revision has already been
+        searched.
         """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -188,14 +197,14 @@ class Markers:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write `entries` to `partition` of the destination cluster, in one txn.
+        """Write `entries` to `partition` of the destination cluster, in one txn. Raise Stop if
+        another ``kvorum mirror`` process has taken over the destination.
 
-        The txn also updates the partition's marker key, which records the mirror's last write.
-        Raise Stop if another mirror process has overwritten the marker key.
-
-        `large_key` names a key that the caller will write next with a plain put. The marker records
-        it, so that the put is not mistaken for another client's write.
+        If a key is too large for a txn, pass it as `large_key` and then write it with `put`. This
+        records in advance that the mirror writes that key. Otherwise the mirror would report the
+        put as a conflicting write by another client.
         """
+        # The txn also replaces the partition's marker key, and fails if that key was changed.
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])
         if not revision:
@@ -207,16 +216,20 @@ class Markers:
         self._advance(partition, written=[revision])
 
     async def put(self, partition: int, entry: Entry) -> int:
-        """Write `entry` to the destination cluster outside a txn, and return the revision. Remember
-        that revision, so that the write is not mistaken for another client's.
+        """Write `entry` outside a txn to the cluster that ``kvorum mirror`` copies keys to. Return
+        the revision of the write.
         """
         revision = await self._destination.put(entry)
+        # Record the revision, or the mirror would report it as another client's write.
         self._advance(partition, written=[revision])
         return revision
 
     async def release(self) -> None:
-        """Delete this mirror's bookkeeping keys from the destination cluster. Without them, a
-        future run cannot distinguish the copied keys from keys that other clients wrote.
+        """Delete the records in the destination cluster that show which keys ``kvorum mirror``
+        wrote.
+
+        Call this after another client has changed a copied key. The next run of the mirror then
+        refuses to replace the existing keys unless ``--overwrite`` is given.
         """
         for entry in self._written.values():
             found = await self._destination.get(entry.key)

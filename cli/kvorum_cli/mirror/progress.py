@@ -46,15 +46,16 @@ class Lag:
         self._pending: deque[tuple[float, Revisions]] = deque(maxlen=SAMPLES_MAX)
 
     def sample(self, now: float, revisions: Revisions) -> None:
-        """Record that the source had reached `revisions` at the time `now`."""
+        """Record that the cluster being mirrored had reached `revisions` at the time `now`.
+        `measure` uses these records to compute the replication lag.
+        """
         self._pending.append((now, revisions))
 
     def measure(self, now: float, position: Revisions) -> tuple[int, float]:
         """Return how far the mirror is behind the source cluster, as `(revisions, seconds)`.
-        `position` holds the source revisions that have been copied.
 
-        The seconds are the age of the oldest sample of the source's revisions that is ahead of
-        `position`.
+        `position` maps each source partition to the last revision that was copied. The seconds
+        count from when `sample` first recorded a revision that has not been copied yet.
         """
         while self._pending and not _distance(position, self._pending[0][1]):
             self._pending.popleft()
@@ -68,7 +69,12 @@ def _distance(position: Revisions, target: Revisions) -> int:
 
 
 class Display:
-    """Prints progress as JSON lines, as one updated line on a terminal, or as a line per change."""
+    """Prints the progress of ``kvorum mirror``.
+
+    With `as_json`, each update is one line of JSON. Otherwise, on a terminal, each update
+    overwrites the previous one. In a file or pipe, an update is printed only if it differs from the
+    previous one.
+    """
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json

@@ -26,7 +26,11 @@ BUFFER_BYTES_MAX = 16 << 20
 
 @dataclass(frozen=True, slots=True)
 class Mirror:
-    """The connections and state that a mirror keeps when it restarts copying after a failure."""
+    """The connections and state of one run of ``kvorum mirror``, which copies keys between
+    clusters.
+
+    If copying fails and is retried, all attempts share this object.
+    """
 
     source: Store
     destination: Store
@@ -141,8 +145,10 @@ class Session:
                     await self._buffer.join()
 
     async def _watch_destination(self, after: Revisions) -> None:
-        """Watch the destination cluster for changes to mirrored keys that no mirror has made. Copy
-        a key again if a lease expiry deleted it; raise Stop for any other such change.
+        """Watch the destination cluster, and raise Stop if a client other than ``kvorum mirror``
+        changes one of the keys being copied. The watch starts after the revisions in `after`.
+
+        If a key was deleted because its lease expired, copy the key again instead of raising Stop.
         """
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:

@@ -138,7 +138,9 @@ def partition_in(store: Store, key: bytes) -> int:
 
 def key_in_each_partition(store: Store, start: bytes = b"", end: bytes = b"") -> dict[int, bytes]:
     """Return a map from each partition number of a cluster to a key that hashes to that partition.
-    Each key consists of `start`, an integer in braces, and `end`.
+
+    Each key has the prefix `start` and the suffix `end`. Between them is a hash tag that selects
+    the partition, as in ``start{7}end``.
     """
     keys: dict[int, bytes] = {}
     tags = itertools.count()

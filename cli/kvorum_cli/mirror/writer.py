@@ -18,10 +18,11 @@ TXN_BYTES_MAX = 1 << 20
 
 
 def batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Split `entries` into batches that each fit into one txn. Entries with the same revision stay
-    in one batch, unless they exceed a txn's limits.
+    """Split the key changes in `entries` into batches that each fit into one txn. Changes with the
+    same revision stay in one batch, unless they exceed a txn's limits.
 
-    A txn cannot write a key twice, so it keeps only the last change of each key.
+    If a key changes several times within a batch, only the last change is kept, because a txn
+    cannot write a key twice.
     """
     batch: dict[bytes, Entry] = {}
     size = 0

@@ -169,7 +169,9 @@ def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
 
 
 def move_table(target: Console, found: Sequence[Move]) -> Table:
-    """Return the table of membership changes."""
+    """Return a table for the terminal that shows the membership changes in progress. Each row shows
+    one Raft group and the nodes that are being added to it or removed from it.
+    """
     rows = [
         (
             str(move.group),

@@ -104,8 +104,8 @@ def _in_words(part: PartitionView) -> str:
 
 
 def _point(angle: float, radius: float) -> tuple[float, float]:
-    """Return the SVG coordinates of a point on a circle around the ring's centre. `angle` is in
-    radians, clockwise from the top.
+    """Return the SVG coordinates of the point at distance `radius` from the centre of the circular
+    partition diagram. `angle` is in radians, clockwise from the top.
     """
     return CENTRE + radius * math.sin(angle), CENTRE - radius * math.cos(angle)
 

@@ -101,8 +101,8 @@ class MemberMethods(KeyValue):
     ) -> None:
         """Replace a member with a new node. The member leaves once the new node has caught up.
 
-        Start the new node with `--join`. Omit `new_name` and `address` for a machine that lost its
-        disk and returns empty.
+        Start the new node with `--join`. If the same machine rejoins with an empty data directory,
+        for example after a disk failure, omit `new_name` and `address`.
 
         Args:
             name: The member to replace.

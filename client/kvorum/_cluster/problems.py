@@ -127,8 +127,10 @@ def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, bool]]:
 
 
 def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
-    """Yield a `Problem` for groups that have no leader or quorum, or that would lose their quorum
-    after one more failure. Affected groups with the same voters are reported together.
+    """Yield a `Problem` for Raft groups that cannot accept writes, or that one more node failure
+    would stop. A group cannot accept writes if it lacks either a leader or a quorum.
+
+    Affected groups with the same voters are reported together.
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)

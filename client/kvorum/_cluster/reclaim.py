@@ -14,15 +14,20 @@ from kvorum_proto.wire.stream import StreamBroken
 async def reclaim_space(
     dial: Dial, status: ClusterStatus, compacted: Mapping[int, int], timeout: float
 ) -> tuple[ReclaimedSpace, ...]:
-    """Make all members in `status` free their disk space concurrently, and return their results.
+    """Make all cluster members free the disk space of compacted history, concurrently. Return one
+    result per member.
 
-    `compacted` maps groups to compacted revisions that `status` may not show yet. A node fails if
-    it sends no progress message for `timeout` seconds.
+    `status` is a recent status of the cluster, which lists the members. `compacted` maps Raft
+    groups to the revisions at which the caller has just compacted them. Each node waits until it
+    has applied those compactions.
+
+    A member's result contains an error if the member is unreachable or reports no progress for
+    `timeout` seconds.
     """
     if not status.nodes:
         reasons = "; ".join(reason for _, reason in status.unreachable)
         raise Unavailable(f"cannot reclaim disk space, because no node responded: {reasons}")
-    revisions = dict(compacted)
+    revisions = dict(compacted)  # `status` may not show the latest compactions yet
     for node in status.nodes:
         for replica in node.groups:
             known = revisions.get(replica.group, 0)

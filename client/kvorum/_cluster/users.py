@@ -241,8 +241,8 @@ class UserMethods(KeyValue):
     ) -> None:
         """Remove key permissions, capabilities (administrative permissions) or users from a role.
 
-        A range must match a granted range exactly. If both `read` and `write` are set, the role
-        needs to have only one of them.
+        A range must match a granted range exactly. Revoking both `read` and `write` succeeds if
+        the role has at least one of these permissions.
 
         Args:
             role: The name of the role.

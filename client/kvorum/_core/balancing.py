@@ -45,8 +45,11 @@ class Balancer:
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the closed connections that should be opened to load balance the reads in the
-        queue `route`. Include each replica that is healthy or is due to be retried after a failure.
+        """Return the connections to open so that reads can be spread over the replicas of the Raft
+        group `route.group`.
+
+        The result contains only closed connections. A connection to an unhealthy node is left out
+        until a retry is due.
         """
         return [
             link

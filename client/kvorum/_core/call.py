@@ -119,8 +119,10 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a placeholder for this request: a copy whose future is already done. If a
-        connection tracks the placeholder instead of the request, a late response is discarded.
+        """Return a copy of this request that is already marked as completed.
+
+        To abandon a request that it has sent, a connection replaces the request with this copy. A
+        response that arrives later is then discarded.
         """
         settled = copy(self)
         settled.promise = Outcome()

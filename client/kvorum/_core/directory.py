@@ -130,10 +130,9 @@ class Directory:
     def identity_mismatch(link: Link, hello: ServerHello) -> str | None:
         """Return an error message if the connection `link` reached the wrong node, otherwise None.
 
-        `hello` is the node's handshake. The node is the wrong one if its handshake shows that the
-        dialed address belongs to another member. This happens with outdated DNS records, or after a
-        member has moved. If the connection stayed open, the client would never reach that other
-        member.
+        `hello` is the handshake of the node that answered. For example, the client dials the
+        address of n1, but n2 answers because a DNS record is outdated or n1 has moved. The caller
+        must then close the connection, or the client would never reach n1.
         """
         if hello.address in ("", link.address) or link.address not in hello.addresses:
             return None
@@ -269,11 +268,11 @@ class Directory:
             route.search(now + search_delay(route.steps) * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Follow a leader hint: send the requests in the queue `route` to `address`, which a node
-        has reported as the leader's address.
+        """Follow a leader hint: direct future requests of `route` to `address`, which a node has
+        reported as the leader's address. `route` is the request queue of one Raft group.
 
-        Return True on success. Change nothing and return False if `address` is empty or unusable,
-        or if the requests do not need the leader.
+        Return whether the hint was followed. The hint is ignored if `address` is empty, if that
+        node is unresponsive or cannot be dialed yet, or if any replica can serve the requests.
         """
         if not address or route.any_replica:
             return False
