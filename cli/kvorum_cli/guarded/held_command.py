@@ -196,7 +196,7 @@ class HeldCommand:
         """
         with handling_signals(PASSED_ON, lambda number: watchdog.send(self._group, number)):
             self._allow(held.remaining)
-            self._terminal.lend_all(self._group)
+            self._terminal.lend_if_interactive(self._group)
             with suppress(BrokenPipeError), self._variables:  # the launcher may have been killed
                 self._variables.write(json.dumps(dict(variables)).encode())
             losing = asyncio.create_task(self._until_lost(held))

@@ -52,7 +52,7 @@ class Terminal:
         except OSError:  # the terminal was closed
             return False
 
-    def lend_all(self, group: int) -> None:
+    def lend_if_interactive(self, group: int) -> None:
         """Make the process group with the ID `group` the terminal's foreground group. Do nothing if
         standard input, output or error is not a terminal.
         """
