@@ -294,7 +294,8 @@ def restore(
         raise click.UsageError("--name, --initial-cluster and --token must be given together")
     if any(machine) and (nodes or base_port):
         raise click.UsageError(
-            "--nodes and --base-port apply only to a local cluster; omit them or --name"
+            "--nodes and --base-port apply only to a local cluster, but --name restores one node "
+            "of a cluster on several machines; omit --nodes and --base-port"
         )
     options = Options(
         file=file,

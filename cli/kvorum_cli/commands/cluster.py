@@ -302,7 +302,8 @@ def _reclaim(oldest: dict[int, int]) -> None:
     if failed := ", ".join(result.name for result in results if result.error):
         raise Stop(
             Exit.INCOMPLETE,
-            f"disk space was not reclaimed on {failed}; run 'kvorum compact --reclaim' to retry",
+            f"disk space was not reclaimed on {failed}; the output shows the reason for each node; "
+            "run 'kvorum compact --reclaim' to retry",
         )
 
 

@@ -130,7 +130,11 @@ class EntryReader:
 
     def _entry(self, line: int, fields: object) -> tuple[int, Entry]:
         if not isinstance(fields, dict):
-            raise InputError(line, f"the entry {_shown(fields)} is not a JSON object; {_FORMATS}")
+            raise InputError(
+                line,
+                f"the input contains {_shown(fields)}, which is not a JSON object with a key and a "
+                f"value; {_FORMATS}",
+            )
         if INCOMPLETE_FIELD in fields:
             raise InputError(
                 line,

@@ -201,7 +201,8 @@ def scan(
     if count:
         if limit or reverse or keys_only or at:
             raise click.UsageError(
-                "--count counts current keys and can be used only with --prefix, --from and --to"
+                "--count cannot be combined with --limit, --reverse, --keys-only or --at; "
+                "omit those options to count the keys"
             )
         _print_count(call(lambda client: client.count(first, last, prefix=stem)))
         return

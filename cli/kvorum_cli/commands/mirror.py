@@ -100,7 +100,10 @@ def mirror(prefix: str, exclude: tuple[str, ...], **options: Any) -> None:
     _check_options(options)
     scope = Scope(os.fsencode(prefix), tuple(map(_unescaped, exclude)))
     if scope.prefix not in scope:
-        raise click.UsageError("all keys with this --prefix are excluded; change the prefixes")
+        raise click.UsageError(
+            f"nothing to copy: all keys with the prefix {prefix!r} are excluded by --exclude or "
+            "reserved for internal use; change --prefix or --exclude"
+        )
     source, destination = (_side_of(name, options) for name in SIDES)
     for name in LOGIN_VARIABLES:  # they would send the credentials of one cluster to both
         os.environ.pop(name, None)

@@ -154,6 +154,7 @@ def chosen(found: Sequence[TransactionInfo], beginning: str) -> TransactionInfo 
     if len(matching) > 1:
         raise Stop(
             Exit.USAGE,
-            f"the ids of {len(matching)} transactions begin with {beginning}: give a longer prefix",
+            f"the id prefix {beginning} is ambiguous, because it matches {len(matching)} "
+            "transactions; give a longer prefix",
         )
     return matching[0] if matching else None

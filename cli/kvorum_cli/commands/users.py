@@ -401,9 +401,9 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
     if not name:
         raise Stop(
             Exit.REFUSED,
-            "your credentials do not identify a user, so you would be locked out; "
-            "connect over TLS with a "
-            "user's certificate ('kvorum cert client NAME'), or --user after 'kvorum user add'",
+            "your credentials do not identify a user, so enabling auth would lock you out; "
+            "connect over TLS with a user's certificate (create one with 'kvorum cert client "
+            "NAME'), or create a user with 'kvorum user add' and log in with --user",
         )
     if name != admin and name not in _administrators(accounts):
         is_user = any(one.name == name for one in accounts.users)

@@ -64,7 +64,6 @@ def print_comparisons(found: Sequence[StateComparison], *, as_json: bool) -> Non
     if undecided:
         raise Stop(
             Exit.UNDECIDED,
-            f"too few replicas responded to compare the states of group {', '.join(undecided)}; "
-            "'kvorum status' shows "
-            "which nodes are down",
+            f"cannot verify that the replicas of Raft group {', '.join(undecided)} store the same "
+            "data, because too few replicas responded; 'kvorum status' shows which nodes are down",
         )

@@ -175,7 +175,7 @@ class KvorumStore:
                     | kvorum.UnknownOutcome()
                     | kvorum.Locked()
                 ):
-                    raise Interrupted(f"the {side.name} is unavailable ({error})") from None
+                    raise Interrupted(f"the {side.name} cluster is unavailable ({error})") from None
                 case kvorum.Unauthenticated():
                     raise Rejected(
                         f"the {side.name} rejected a request: {error}; authentication failed, so "

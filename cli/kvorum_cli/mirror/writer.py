@@ -88,8 +88,9 @@ class Writer:
             except LeaseMissing:
                 raise Rejected(
                     f"cannot attach {quoted(entry.key)} to lease {entry.lease} in the destination "
-                    "cluster, because that lease id is already used there by another user or for "
-                    "the ttl of another key; revoke the lease there"
+                    "cluster, because an unrelated lease there has the same id (another user's "
+                    "lease, or one created for a key with a ttl); wait until that lease expires, "
+                    "or revoke it, which deletes its keys"
                 ) from None
 
     async def _write_batch(self, partition: int, batch: Sequence[Entry]) -> None:

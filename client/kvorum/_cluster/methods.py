@@ -133,8 +133,8 @@ class ClusterMethods(KeyValue):
         table = await self._caller.table(action, timeout)
         if group is None and len(table.groups) > 1:
             raise InvalidRequest(
-                "this cluster has several partitions, each with its own revisions; name the "
-                f"group to {action} by passing its partition number as the argument 'group'"
+                "this cluster has several partitions, each with its own revisions; set the "
+                f"argument 'group' to the number of the partition that you want to {action}"
             )
         return table.groups[0] if group is None else table.known(group)
 

@@ -40,7 +40,7 @@ def test_differing_replicas_exit_with_conflict(
 def test_too_few_responses_exit_undecided() -> None:
     finding = "entry 7: too few replicas responded, no response from replicas 2 and 3"
     with pytest.raises(
-        Stop, match="too few replicas responded to compare the states of group 1;"
+        Stop, match="group 1 store the same data, because too few replicas responded;"
     ) as stop:
         print_comparisons(
             [EQUAL, StateComparison(1, "n1", False, finding, has_quorum=False)], as_json=True
