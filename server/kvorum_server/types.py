@@ -233,10 +233,11 @@ class SnapshotMeta:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Checks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6).
+    """Checks whether the receiver would vote for the sender in ``term`` (Ongaro's thesis, 9.6). It
+    does not change the receiver's state.
 
-    It does not change the receiver's state. Here and in VoteRequest, only Multi-Paxos sets
-    ``commit``.
+    kvorum supports both Raft and Multi-Paxos, and both use this message. With Multi-Paxos,
+    ``commit`` is the sender's commit index. With Raft, it is 0. The same holds for VoteRequest.
     """
 
     term: int
@@ -389,8 +390,9 @@ NO_ROUND = ReadRound()
 class HeartbeatRequest:
     """A heartbeat from the leader of ``term``.
 
-    ``echo`` returns a timestamp to the follower: the ``sent_at`` value of a heartbeat response that
-    the leader has received from it. The follower uses it to measure how stale its data is.
+    ``echo`` is a copy of the timestamp ``sent_at`` from one of the follower's earlier heartbeat
+    responses. It proves to the follower that this heartbeat was sent after that time. The follower
+    uses this to compute an upper bound on how stale its data is.
 
     ``log_time`` is the group's clock in milliseconds, which supplies the timestamps of log entries.
     Release 0.1 sends 0.

@@ -57,9 +57,10 @@ class Cursor:
     def check(self) -> None:
         """Raise EngineDamage if this cursor's RocksDB iterator stopped because of an error.
 
-        An iterator stops silently on corrupt data, and a truncated scan would make the replica
-        diverge. Only the binding's raw iterators expose their status.
+        On corrupt data, an iterator stops as if it had reached the last key. Without this check, a
+        scan would return incomplete results, and the replica would diverge from the others.
         """
+        # In rocksdict, only the low-level RdictIter has status(), which is why cursors use it.
         try:
             self.iterator.status()
         except Exception as error:
@@ -81,12 +82,11 @@ class Cursor:
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
 
-    The callback `present` returns the key ranges that are known to be deleted, or None. The scan
-    jumps over these ranges instead of reading their tombstones.
-
-    RocksDB's iterators are accessed only through `cursor`, never through a local variable. The
-    engine can therefore free them while this generator is suspended.
+    The scan calls `present` to get the key ranges in which all keys are deleted, and skips those
+    ranges. If the call returns None, the scan skips nothing.
     """
+    # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
+    # while this generator is suspended, and the engine can free only those in the cursor.
     while True:
         gaps = present()
         if gaps is not None:
@@ -144,11 +144,10 @@ def walk_backwards(cursor: Cursor, start: bytes, present: Present) -> Iterator[R
 def _end_of_last(cursor: Cursor, start: bytes, end: bytes) -> bytes:
     """Return an exclusive upper bound for the keys stored in [start, end): the largest such key
     with a zero byte appended. Return `start` if the range has no keys.
-
-    A forward seek first checks that the range has a key. Lower bounds on iterators do not work in
-    rocksdict, the Python binding of RocksDB. A reverse seek in an empty range would therefore read
-    all tombstones before that range.
     """
+    # The reverse seek below finds the largest key. In an empty range, it would continue past
+    # `start` through all earlier tombstones, because lower bounds on iterators do not work in
+    # rocksdict. A forward seek therefore checks first that the range has a key.
     cursor.iterator.seek(start)
     cursor.check()
     if not cursor.iterator.valid() or cursor.iterator.key() >= end:

@@ -148,12 +148,11 @@ def _make_private(data: Path) -> None:
 
 def _check_log_exists(data: Path) -> None:
     """Raise IncompleteDirectory if the data directory has RocksDB files but no write-ahead log.
-
-    A node creates the log before the RocksDB files. After corruption, it moves the log away last.
-    RocksDB files without a log therefore mean that the log's disk is not mounted, not that the
-    directory is new.
+    This usually means that the log's disk is not mounted.
     """
     log, state = data / LOG_DIRECTORY, data / STATE_DIRECTORY
+    # A node never leaves RocksDB files without a log. It creates the log first, and quarantine()
+    # moves the RocksDB files away before it moves the log.
     if (state / ENGINE_FILE).exists() and not (log.is_dir() and any(map(_is_log, log.iterdir()))):
         raise IncompleteDirectory(
             f"the data directory is incomplete: {state} holds the state of a node, but {log} has "
@@ -189,29 +188,31 @@ def check_owner(data: Path, identity: NodeId) -> None:
 
 
 def _owner(path: Path) -> str:
-    """Return the node identity stored in the file `path`, or an empty string if it is unknown.
-
-    It is unknown if there is no state yet, if release 0.1.0 created the state, or if a power
-    failure lost the file.
+    """Return the node id stored in the file `path`, or an empty string if the file is missing,
+    unreadable or invalid.
     """
     try:
         text = path.read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
+        # The file is missing if RocksDB's directory does not exist yet, if release 0.1.0 created
+        # that directory, or if a power failure lost the file.
         return ""
     return text if _OWNER.fullmatch(text) else ""
 
 
 def check_state_not_empty(data: Path) -> None:
-    """Raise IncompleteDirectory if the state directory (for RocksDB's files) exists but is empty.
+    """Raise IncompleteDirectory if the directory for RocksDB's files exists but is empty. Such a
+    directory is probably the mount point of a disk that is not mounted.
 
-    Call this only if the log shows that the node has stored state before. A node never leaves the
-    directory empty, so it is probably the mount point of a missing disk. If all nodes started new
-    states there, each would wait for the others' old state, and would discard its own when the disk
-    returned. An operator who has really lost the state removes the directory.
+    Call this only if the write-ahead log shows that the node has stored data in RocksDB before.
     """
     state = data / STATE_DIRECTORY
     with _usable(state):
         is_empty = state.is_dir() and all(path.name == DISK_FILE for path in state.iterdir())
+    # A node never leaves this directory empty. If the node started anyway, it would record its data
+    # as lost, wait for a copy from its peers, and discard the original once the disk is mounted
+    # again. If that happened on all nodes, no copy would remain. If the data is really lost, the
+    # operator removes the directory or runs the command in the message.
     if is_empty:
         raise IncompleteDirectory(
             f"the data directory is incomplete: {data / LOG_DIRECTORY} holds the write-ahead log "
@@ -403,11 +404,11 @@ def _state_quarantine_name(number: int) -> str:
 def _move_files(state: Path, target: Path) -> Path:
     """Move all regular files from RocksDB's directory (the path `state`) into the directory
     `target`. Sync both directories, and return `target`.
-
-    ``damage.txt`` moves last, so that a restart resumes an interrupted move.
     """
     target.mkdir(exist_ok=True)
     files = [path for path in state.iterdir() if path.is_file()]
+    # DAMAGE_FILE marks the database as corrupt, so it moves last. If a crash interrupts the move,
+    # the next start still finds that file and quarantines the remaining files.
     for path in sorted(files, key=lambda path: path.name == DAMAGE_FILE):
         if path.name == DAMAGE_FILE:
             _sync(target)

@@ -50,12 +50,14 @@ def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int
 def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:
     """Return the free disk space, in bytes, at which a node with a full disk accepts writes again.
 
-    The margin above the reserve keeps the node from switching back and forth. It is at most an
-    eighth of the space outside the reserve, so that a small volume can reach it.
+    A node stops accepting writes when less than `reserve_bytes` is free. The result is normally
+    twice that amount, so that the node does not keep stopping and resuming. The result is lower if
+    `volume_bytes`, the total size of the disk, is small.
 
     >>> [resume_bytes(256, volume) for volume in (100_000, 1024, 512, 200)]
     [512, 352, 288, 256]
     """
+    # Add at most an eighth of the rest of the volume, so that a small volume can reach the result.
     return reserve_bytes + max(0, min(reserve_bytes, (volume_bytes - reserve_bytes) // 8))
 
 

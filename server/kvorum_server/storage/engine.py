@@ -130,7 +130,9 @@ class Engine(Protocol):
         ...
 
     def data_size(self) -> DataSize:
-        """Return the size of the current files, and of the rows that await a flush."""
+        """Return two sizes: that of the storage engine's data files, and that of the rows that are
+        still only in memory. Obsolete files that are waiting to be deleted are not counted.
+        """
         ...
 
     def usable_bytes(self, free_bytes: int) -> int:

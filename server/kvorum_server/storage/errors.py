@@ -139,18 +139,19 @@ class EngineDamage(StorageError):
 
     @property
     def is_corruption(self) -> bool:
-        """Whether this error means that stored data is corrupt or missing.
+        """Whether this error means that stored data is corrupt or missing and must be replaced.
 
-        It is False if the data is only inaccessible, for example on a full disk, because quarantine
-        would not help then.
+        It is False if the data is only inaccessible, for example because the disk is full.
         """
         reason = self.reason.replace(f"{self.directory}/", "")  # the path could match any pattern
         return any(sign in reason for sign in CORRUPTION_SIGNS)
 
 
 class StateDamaged(StorageError):
-    """A Raft group's RocksDB files are missing or outdated. Their last applied index is lower than
-    the index that the write-ahead log records as flushed.
+    """A Raft group's RocksDB files are missing or outdated.
+
+    According to the write-ahead log, RocksDB had saved the group's data up to the log index
+    `expected`. The data in the files ends at the lower index `found`.
     """
 
     def __init__(self, group: int, found: int, expected: int) -> None:

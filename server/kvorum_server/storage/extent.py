@@ -57,7 +57,8 @@ class Extent:
         before deleting the files with higher numbers, so that startup does not report them as
         missing.
 
-        If the disk is too full for that, remove the extent file instead.
+        If the disk is too full to write the new number, delete the file that stores the number.
+        Startup then skips this check.
         """
         if not self.write(boot, segment) and EXTENT_FILE in self._disk.names():
             self.close()
@@ -80,10 +81,14 @@ class Extent:
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
     """Return the number of the first file that is missing from the end of the write-ahead log, or
-    None if none is known to be missing. `segments` are the file numbers found on disk.
+    None if no such loss is detected.
 
-    They are compared with the newest number recorded in the extent file (see ``Extent``). Return
-    None if that file is missing, corrupt or stale. `boot` is the last boot count in the log.
+    `segments` holds the numbers of the log files found on disk. The highest number to expect is
+    read from a separate file named ``extent``. If ``extent`` is absent, corrupt or outdated, the
+    result is None.
+
+    `boot` is the number of times that the node has started, according to the log. ``extent`` is
+    outdated if it was written during an earlier run of the node.
     """
     if EXTENT_FILE not in disk.names():
         return None

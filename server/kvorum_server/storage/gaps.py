@@ -16,9 +16,9 @@ class Gaps:
     """A set of key ranges [start, end), called gaps, in which all keys are known to be deleted.
     Scans jump over a gap instead of stepping through its RocksDB tombstones.
 
-    A scan records a gap after stepping over too many tombstones. The gap is then kept exact: a put
-    inside it splits it, and a delete between two gaps merges them. Acquiring and releasing a lock
-    does both, so the next holder skips one gap instead of the tombstones of all earlier holders.
+    A scan adds a gap after stepping over too many tombstones. Writing a key inside a gap splits the
+    gap in two. Deleting that key merges the two parts again, so short-lived keys do not fragment
+    the gap.
 
     >>> gaps = Gaps()
     >>> gaps.found(b"a", b"z"); gaps.put(b"k"); gaps.forwards(b"c"), gaps.backwards(b"x")
@@ -42,17 +42,19 @@ class Gaps:
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return the key from which a reverse scan at `key` should continue in order to skip
-        deleted keys. If a known range of deleted keys lies directly below `key`, return its start.
-        Otherwise return `key`.
+        """Return the key to which a reverse scan can jump from `key` in order to skip deleted keys.
+
+        If this object holds a range of deleted keys [start, end) with ``start < key <= end``,
+        return ``start``. Otherwise return `key`.
         """
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last known range of deleted keys that ends at or before `key`. The
-        argument `start` is a lower bound for the result, and is also returned if there is no such
-        range.
+        """Return the end of the nearest range of deleted keys before `key`, among the ranges that
+        this object holds. A range that ends exactly at `key` also counts.
+
+        Return `start` if no range ends between `start` and `key`.
         """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start

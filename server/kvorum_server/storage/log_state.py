@@ -95,14 +95,15 @@ class LogState:
     """The metadata that results from replaying the write-ahead log: the node's identity and a
     ``ReplicaState`` for each of its replicas.
 
-    ``retired`` maps each group to the highest replica id that this node has removed.
+    ``boot`` is the number of times that the node has started. ``retired`` maps each Raft group to
+    the highest id among the group's replicas that were deleted from this node.
 
-    A running node updates this object with each record that it appends, and writes it at the start
-    of each new log segment. Recovery applies the same records in the same order, and reaches the
-    same state.
+    A running node updates this object with each record that it appends, and saves a copy at the
+    beginning of each log segment. Recovery applies the same records and reaches the same state.
 
-    Every record is first checked with :meth:`contradiction`. An inconsistent record fails an
-    assertion when it is written, and is reported as corruption when it is read.
+    The method :meth:`contradiction` checks a record before it is applied. A conflict is a bug if
+    the record is being written, and corruption if it is being read. In this example, the record of
+    the node's second start is missing:
 
     >>> state = LogState(identity=7, boot=1)
     >>> state.contradiction(NodeIdentity(7, 3))
@@ -220,16 +221,17 @@ class LogState:
         """Return the write-ahead log records that append `entries` of `group` a second time, so
         that the old segments that hold these entries can be deleted.
 
-        The log does not allow overwriting entries up to the replica's ``checkpoint_index``. If
-        `entries` includes such entries, additional records reset that index first, by marking the
-        replica's data as lost and rebuilt. Another record restores the index afterwards. All
-        records must be appended in one atomic write.
+        The caller must append all of the returned records in one atomic write.
         """
         held = self.replicas[group]
         place = group, held.replica
         appended = EntriesAppended(*place, entries)
         if held.start_index == held.checkpoint_index:
             return [appended]
+        # Entries up to checkpoint_index are already flushed to RocksDB, and contradiction() rejects
+        # appending them again. Only StateRebuilt can lower that index, and it must follow
+        # StateLost. The two records are used just for that purpose; no data is lost.
+        # CheckpointTaken then restores the index.
         records: list[Record] = [
             StateLost(*place),
             StateRebuilt(*place, held.space, held.start_index),
@@ -363,9 +365,10 @@ def _start_after(
 
 
 class LiveEntries:
-    """Tracks which write-ahead log segment holds the newest copy of each group's entries.
+    """Tracks which write-ahead log segment holds the newest copy of each Raft log entry. For each
+    segment and Raft group, it stores the first and last index of those entries.
 
-    A segment is *needed* while one of its ranges extends past the start of that group's log.
+    A segment is needed until all of these entries have been compacted or replaced.
 
     >>> live = LiveEntries()
     >>> live.begin(1)

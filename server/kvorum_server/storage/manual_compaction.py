@@ -67,8 +67,10 @@ class ManualCompaction:
         return False
 
     def _last_key(self, start: bytes, size_bytes: int) -> bytes | None:
-        """Return the last key of a range from `start` whose SST files have about `size_bytes`, or
-        None if all remaining files are smaller than that.
+        """Return the last key of the next key range to compact. The range begins at `start`, and
+        its SST files total about `size_bytes`.
+
+        Return None if the range should extend to the end of the database.
         """
         files = [(file["end_key"], file["size"]) for file in self._database.live_files()]
         remaining: list[tuple[bytes, int]] = sorted(file for file in files if file[0] >= start)

@@ -123,7 +123,8 @@ class MemoryEngine:
         return EngineStats(disk_bytes=0, memory_bytes=self._bytes, pressure=0.0)
 
     def data_size(self) -> DataSize:
-        """Return the size of all keys and values as ``file_bytes``, so that a quota limits it."""
+        """Return the total size of all keys and values in this in-memory storage engine."""
+        # Report the size as file_bytes, because the storage quota limits that field.
         return DataSize(self._bytes, 0)
 
     def usable_bytes(self, free_bytes: int) -> int:
@@ -131,7 +132,9 @@ class MemoryEngine:
         return free_bytes
 
     def can_flush(self, free_bytes: int) -> bool:
-        """Return True, because this engine uses no disk."""
+        """Return whether `free_bytes` of disk space is enough for a flush. The result is always
+        True, because this in-memory engine writes nothing to disk.
+        """
         return True
 
     def close(self) -> None:

@@ -123,7 +123,10 @@ class ReplicaCreated:
 
 @dataclass(slots=True)  # not frozen, for speed: every write creates one
 class EntriesAppended:
-    """One or more contiguous entries. They replace any entries from their first index on."""
+    """A write-ahead log record that adds one or more consecutive entries to a replica's Raft log.
+
+    If the first new entry has the index N, all existing entries from N on are discarded.
+    """
 
     group: GroupId
     replica: ReplicaId
@@ -141,11 +144,12 @@ class HardStateChanged:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstalled:
-    """Records that a replica has installed a snapshot, whose rows are stored under the key prefix
-    number ``space``. The replica's log restarts after the snapshot's last index.
+    """A write-ahead log record that atomically replaces a replica's data with a snapshot. The
+    replica's Raft log restarts after the snapshot's last index, which is committed.
 
-    This record is the atomic switch: the new space is flushed before it is written, and the old
-    space is deleted after it is durable. All entries in a snapshot are committed.
+    ``space`` is an integer that prefixes the storage keys of the snapshot's rows. Those rows must
+    be on disk before this record is written. The replica's old rows may be deleted only after this
+    record is on disk.
     """
 
     group: GroupId
@@ -230,10 +234,13 @@ class StateLost:
 
 @dataclass(frozen=True, slots=True)
 class StateRebuilt:
-    """Records that a replica has rebuilt its lost state machine data up to the log entry ``index``.
-    ``space`` is the number of the storage key prefix that holds the new rows.
+    """A write-ahead log record that states that a replica has replaced its lost state machine data.
+    The new data comes from a snapshot, or starts empty if the whole Raft log can be replayed.
 
-    The log is unchanged and still contains all entries after ``index``, which are applied again.
+    The new data includes the Raft log entries up to ``index``. The replica keeps its Raft log and
+    applies the later entries again.
+
+    ``space`` is an integer that prefixes the storage keys of the new data.
     """
 
     group: GroupId

@@ -51,8 +51,8 @@ class RecoveredReplica:
     ``entries`` has no gaps. ``log_start`` is the (index, term) of the entry just before them, and
     ``configuration`` is the group's membership at that entry.
 
-    The replica's state machine data is stored under the key prefix number ``space``. It includes at
-    least the entries up to ``checkpoint_index``.
+    ``space`` is an integer that prefixes all of the replica's keys in the storage engine. The log
+    entries up to ``checkpoint_index`` are known to be applied and flushed to that engine.
 
     ``skipped`` lists the entries that an operator has marked to be applied as no-ops, as a mapping
     from index to checksum.
@@ -147,26 +147,21 @@ class FoundLog:
 
 @dataclass(slots=True)
 class LogReader:
-    """Reads all segments of the write-ahead log and detects corruption, without changing any file.
+    """Reads all segment files of the write-ahead log and detects corruption, without changing them.
 
-    The reader follows the writes from the oldest segment on. It stops at zeros, at a bad checksum,
-    or at a segment that lacks its initial records or does not continue the previous one. ``end`` is
-    the position at which it stopped.
+    The reader replays the records into ``state``, oldest first. It stops at the first missing or
+    invalid write, and stores that position in ``end``.
 
-    Every write starts with a *claim*: the position up to which the log had been synced. The reader
-    also searches the data after ``end`` for claims, and compares the newest claim with ``end``:
+    Every write states how far the log had been synced to disk. The reader keeps the highest such
+    position in ``claim``, and also searches the data after ``end`` for it. There are two outcomes:
 
-    - If the claim is not beyond ``end``, nothing after ``end`` was acknowledged. That data is an
-      interrupted write (a *torn tail*), and is truncated later.
-    - If the claim is beyond ``end``, or a segment is missing, durable data is lost. The reader
-      raises WalDamage with the file and offset. The node may have lost a vote or an entry, so it
-      must rejoin as a new, empty node. ``extent.py`` detects that the newest segment is missing.
+    - If ``claim <= end``, any data after ``end`` is an unacknowledged write that a crash
+      interrupted. The caller can truncate that data.
+    - If ``claim > end``, or a segment file is missing, synced data is lost, and the reader raises
+      WalDamage. The node may have lost a vote or an entry, so it must rejoin as an empty node.
 
-    Each segment records where the previous one ended. The log may switch segments between two
-    syncs, so a crash can keep the new segment but lose the end of the previous one.
-
-    The callback ``on_record`` gets each record before it is applied, with its file and the offset
-    of its write. ``suspect`` is the (file, offset, reason) to report if durable data is lost.
+    The callback ``on_record`` receives a file name, the offset of a write, and a record of that
+    write. It is called just before each record is replayed.
     """
 
     state: LogState = field(default_factory=lambda: LogState(0, 0))
@@ -177,6 +172,7 @@ class LogReader:
     end: Position = _NOWHERE
     claim: Position = _NOWHERE
     suspect: tuple[str, int, str] | None = None
+    """The (file, offset, reason) to report if synced data turns out to be lost."""
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
         """Read all segment files of the write-ahead log without changing them. Return the open
@@ -247,6 +243,8 @@ class LogReader:
         if first is None:
             return name, PREFIX_BYTES, _UNREADABLE
         previous_end, state = decode_start(first.frames)
+        # The log may switch segments between two syncs, so a crash can keep this segment but lose
+        # the end of the previous one. The intact log then ends in the previous segment.
         if previous_end != self.end.offset:
             return segment_name(self.end.segment), self.end.offset, _UNREADABLE
         if state != self.state:
@@ -319,12 +317,13 @@ def read_back(
     live: LiveEntries,
     state: LogState,
 ) -> dict[GroupId, tuple[Entry, ...]]:
-    """Read the Raft log entries of the given groups from the given write-ahead log files. Return
-    the entries by group.
+    """Read the Raft log entries of `groups` from the write-ahead log files `segments`, and return
+    the entries by group. Compacted and replaced entries are omitted.
 
-    The log is open, and `segments` must hold all of those entries durably.
+    `live` and `state` describe the current contents of the write-ahead log. The caller must sync
+    the log first, and must pass every file that holds current entries of `groups`.
 
-    Raise WalDamage if an entry cannot be read, or OSError.
+    Raise WalDamage if an entry is missing or corrupt. Raise OSError if a file cannot be read.
     """
     found: dict[GroupId, list[Entry]] = {group: [] for group in sorted(groups)}
     for held in segments:

@@ -384,16 +384,15 @@ class RocksEngine:
 
 
 class RocksSnapshot:
-    """A point-in-time view of a :class:`RocksEngine`.
+    """A read-only, point-in-time view of a :class:`RocksEngine`.
 
-    It does not use the snapshots of rocksdict, the Python binding of RocksDB. Those are correct for
-    point reads, but their iterators see later writes. An ordinary iterator does not see them.
-
-    This view therefore reads directly from the engine until the next write. Just before that write,
-    the engine gives it a cursor with ordinary iterators. All later reads share that cursor, so a
-    scan seeks back to its position if another read has moved the cursor.
+    Until the next write to the engine, the snapshot reads directly from the engine. Just before
+    that write, the engine creates a RocksDB iterator for the snapshot. An iterator sees the data as
+    of its creation, so the snapshot uses that iterator for all later reads.
     """
 
+    # The snapshots of rocksdict, the Python binding of RocksDB, cannot be used here. Their point
+    # reads are correct, but their scans wrongly return rows that were written after the snapshot.
     __slots__ = ("__weakref__", "_closed", "_cursor", "_engine", "_unpinned")
 
     def __init__(self, engine: RocksEngine, unpinned: "WeakSet[RocksSnapshot]") -> None:

@@ -74,14 +74,17 @@ class DamagedRows(StorageError):
 
 
 def rows_format(level: int) -> int:
-    """Return the format number of the rows that are written at the feature level `level`.
+    """Return the version of the storage format that a replica uses when the cluster is at the
+    feature level `level`.
 
-    An older release checks an entry's level only when it applies the entry. The format number stops
-    it from misreading the rows of entries that are already applied, or that a snapshot contains.
+    The version is saved with the replica's data, so that an older release rejects data that it
+    would misread.
 
     >>> rows_format(4), rows_format(5)
     (1, 2)
     """
+    # An older release also rejects log entries of a newer feature level, but that check misses
+    # entries that are already applied or that arrive as part of a snapshot.
     return 2 if level >= FORMAT_2_LEVEL else 1
 
 
@@ -129,11 +132,12 @@ def unescape(escaped: bytes) -> bytes:
 
 def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
     """Convert a client's key range, from `key` to `range_end`, into a range [start, end) of storage
-    keys. `table` selects the kind of row, and `space` is the number of the replica's key prefix.
+    keys. The result is an empty range if start >= end.
 
-    The range is empty if start >= end.
+    Each storage key begins with the integer `space`, which identifies the replica, followed by
+    `table`, the kind of row.
 
-    An empty `range_end` means the single key, and one zero byte means the end of the key space.
+    An empty `range_end` selects only `key`. A single zero byte selects all keys from `key` on.
     """
     prefix = table_prefix(space, table)
     start = prefix + escape(key)
@@ -151,9 +155,11 @@ class MetaRow:
 
     The revisions are 0 for the group that holds the cluster's metadata (the catalog).
 
-    This is the first row of a space and starts with the format number, so a reader can check the
-    format before reading other rows. It is written atomically with the rows of every applied entry,
-    so the applied index always matches the data.
+    This row sorts before all other rows of the replica. It starts with the version of the storage
+    format, so that the version can be checked before any other row is read.
+
+    The row is written atomically with the changes of every applied entry, so the applied index
+    always matches the data.
     """
 
     index: int = 0

@@ -144,7 +144,8 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
     """Return the bytes of one atomic append to the write-ahead log. The argument `frames` holds the
     encoded records, and the argument `at` is the (segment, offset) where the bytes will be written.
 
-    `claim` is the position up to which the log has been synced.
+    The position up to which the log is already synced must be passed as `claim`. It is stored in
+    front of the records, so that recovery can detect the loss of synced data.
     """
     number, offset = at
     parts: list[bytes] = []

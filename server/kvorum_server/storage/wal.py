@@ -209,19 +209,20 @@ class WriteAheadLog:
         self._records_end = self._end
 
     def claim(self) -> None:
-        """Append a marker that records how far the write-ahead log has been synced.
+        """Append a marker that records how far the write-ahead log has been synced. Call this when
+        the log is idle.
 
-        Every write starts with such a marker, which is called a claim. This method appends one
-        without records. Recovery treats an unreadable write as interrupted, and truncates it,
-        unless a later claim shows that it was synced.
+        If the last records of the log are corrupt, recovery assumes that a crash interrupted their
+        write, and silently discards them. A marker after those records proves that they were
+        synced, so recovery reports the corruption instead.
 
-        Corruption of the very last write therefore goes undetected, and is outside the fault model.
-        Calling this method when the log is idle keeps that risk brief.
-
-        Do nothing if the newest claim already covers all records, if some records are not durable
-        yet, or if the claim would need a new segment and none is preallocated.
+        Do nothing if the last records already have a marker or are not synced yet. Also do nothing
+        if the current log file is full and no preallocated file is available.
         """
         self._check_usable()
+        # Every append also starts with such a marker, so only the last append can lack one.
+        # Corruption of that append goes undetected until its marker is written. This is an accepted
+        # risk.
         if self._durable < self._records_end or self._claim >= self._records_end:
             return
         size = write_bytes([])
@@ -231,10 +232,13 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, []))
 
     def sync(self) -> None:
-        """Make all appended records durable, then free and allocate segments.
+        """Make all appended records durable. Then delete the log files that are no longer needed,
+        and preallocate empty files for future appends.
 
-        This blocks and releases the GIL, so it runs in a worker. After DiskFailure the log is
-        unusable. Failing to allocate a spare segment is not an error; see ``reserve_ok``.
+        This method blocks on disk I/O, so call it in a worker thread.
+
+        Raise DiskFailure on an I/O error, after which the log is unusable. If the disk is too full
+        to preallocate files, no error is raised, but the property ``reserve_ok`` is False.
         """
         self._check_usable()
         self._syncing = True
@@ -243,6 +247,7 @@ class WriteAheadLog:
             while self._rewrite_old_entries():
                 self._make_durable()
         except OSError as error:
+            # Never retry: a second sync can succeed without writing the data that the first lost.
             self._failed = True
             raise DiskFailure("cannot sync the write-ahead log", str(error)) from error
         finally:
@@ -289,11 +294,8 @@ class WriteAheadLog:
             assert not self._stragglers()[0], "a few entries keep a large log"
 
     def _check_usable(self) -> None:
-        """Raise AssertionError if the write-ahead log is being synced, has failed or is closed.
-
-        Any failed write or sync is fatal, even for lack of space in preallocated blocks. The
-        contents of the disk are then unknown, and a retried sync can succeed without writing
-        anything. Only NoSpaceLeft from allocating a segment is recoverable.
+        """Raise AssertionError if the write-ahead log is being synced, is closed, or has had a
+        failed write or sync.
         """
         assert not self._syncing, "the log is used during a sync"
         assert not self._failed, "the log is used after a failure or close"
@@ -306,6 +308,8 @@ class WriteAheadLog:
         try:
             current.file.write(offset, data)
         except OSError as error:
+            # After a failed write, the contents of the file are unknown. Even NoSpaceLeft is
+            # therefore fatal here. It is recoverable only while allocating a new segment.
             self._failed = True
             raise DiskFailure("cannot write the write-ahead log", str(error)) from error
         self._end = Position(number, offset + len(data))
@@ -340,10 +344,11 @@ class WriteAheadLog:
         self._write(encode_write(self._end, self._durable, frames))
 
     def _allocate_now(self, number: int, size_bytes: int) -> SegmentFile:
-        """Create the log segment file `number` during an append, because no preallocated file is
-        large enough or none exists. If the disk is full, the write-ahead log stays usable.
+        """Create and return the log segment file `number`, for an append that does not fit in a
+        preallocated file.
 
-        Raise NoSpaceLeft in that case, and DiskFailure for any other error.
+        If the disk is full, raise NoSpaceLeft; the write-ahead log stays usable. On any other I/O
+        error, raise DiskFailure; the log is then unusable.
         """
         try:
             return self._allocate(number, size_bytes)
@@ -425,33 +430,34 @@ class WriteAheadLog:
                 return
 
     def _remove_old_segments(self) -> None:
-        """Delete the write-ahead log files whose entries no replica needs, oldest first.
+        """Delete write-ahead log files, oldest first, until reaching one with entries that a
+        replica still needs. The file that is being appended to is never deleted.
 
-        A segment is unneeded when all its entries are truncated or superseded, and the records that
-        did so are durable. Each removal is synced separately, so that a crash cannot leave a gap.
+        The caller must sync the log first.
         """
+        # A segment becomes unneeded when later records compact or replace its entries. If a crash
+        # lost those records, the segment would be needed again.
         assert not self.has_unsynced, "segments may be removed only after a sync"
         while len(self._segments) > 1:
             oldest = self._segments[0]
             if self._live.needed_by(oldest.number, self._state):
                 return
             self._disk.remove(oldest.name)
+            # Sync each removal separately, so that a crash cannot leave a gap in the file numbers.
             self._disk.sync_directory()
             self._segments = self._segments[1:]
             self._live.forget(oldest.number)
             self._disk_bytes -= oldest.size_bytes
 
     def _rewrite_old_entries(self) -> bool:
-        """Copy the log entries that prevent deleting the oldest segment to the end of the
-        write-ahead log. Return whether any entries were copied.
+        """Copy old Raft log entries to the end of the write-ahead log, so that its oldest segment
+        file can be deleted. Return whether any entries were copied.
 
-        A Raft group may be unable to compact its log, for example because it has no quorum. Its
-        entries would keep their segment and all later ones on disk, including the data of other
-        groups.
+        A Raft group may be unable to compact its log, for example because it has no quorum. Without
+        the copy, its entries would keep their segment and all later segments on disk.
 
-        All needed entries of such groups are copied, but only if they occupy a small part of the
-        log. The log thus stays close to the size of the data that it needs. An entry is copied only
-        after several times its size has been written.
+        All uncompacted entries of such groups are copied, but only if they occupy a small part of
+        the write-ahead log.
         """
         self._rewrite_did_not_fit = False
         groups, holding = self._stragglers()
@@ -468,11 +474,14 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the Raft groups whose entries prevent deleting the oldest write-ahead log segment.
-        Also return all segments from which those groups still need entries.
+        """Return (groups, segments) for a cleanup of the write-ahead log, which copies old entries
+        to the end of the log so that the oldest segment file can be deleted.
 
-        Return no groups and no segments if those segments make up more than ``1 / MOVED_PART`` of
-        the log's size, because copying their entries would free too little space.
+        The groups are the Raft groups that still need entries from the oldest segment. The segments
+        are all files that hold entries that these groups need.
+
+        Both are empty if there is nothing to copy, or if these files are too large a part of the
+        log for the copy to be worthwhile.
         """
         if len(self._segments) == 1:
             return frozenset(), []
@@ -480,6 +489,8 @@ class WriteAheadLog:
         groups = live.needed_by(self._segments[0].number, state)
         holding = [held for held in self._segments if groups & live.needed_by(held.number, state)]
         part = sum(held.size_bytes for held in holding)
+        # This limits write amplification: entries are copied again only after the log has grown to
+        # several times their size.
         if part * MOVED_PART > sum(held.size_bytes for held in self._segments):
             return frozenset(), []
         return groups, holding

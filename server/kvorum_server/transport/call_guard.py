@@ -130,7 +130,8 @@ class CallGuard:
         """Return a value that changes whenever a user's permissions or token may have become
         invalid.
 
-        Tokens expire by the cluster's clock, so the value also changes with each of its seconds.
+        The value also changes once per second of the cluster's clock, because tokens expire over
+        time.
         """
         access = self._access
         return access.version, access.log_time // 1000

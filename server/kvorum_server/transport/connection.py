@@ -29,9 +29,12 @@ class Connection:
     """Tracks an incoming connection: the client's address and credentials, and the deadline for its
     first request.
 
-    ``name`` is the remote socket address, passed in because the peer may disconnect at any time.
-    ``drop`` closes the connection until :meth:`reached` is called. The owner must call
-    :meth:`ended` when the connection closes.
+    `name` is the remote socket address. It is passed in because the peer may disconnect at any
+    time. `drop` is a callback that closes the connection while it is still being set up, for
+    example during the TLS handshake.
+
+    The owner must call :meth:`reached` when the setup is complete, and :meth:`ended` when the
+    connection closes.
     """
 
     def __init__(
@@ -84,8 +87,9 @@ class Connection:
         return reason
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return the caller's address and credentials for one call on this connection. `token` is
-        the authentication token that was sent with the call, if any.
+        """Return a ``RemoteCaller`` that describes the client of this connection: its address, its
+        TLS certificate names and the authentication token `token`. Pass the token that the client
+        sent with its request, or an empty string.
         """
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
@@ -112,10 +116,12 @@ class Connection:
         _drop(self._unauthenticated.buffer(self._entry, size))
 
     def served(self, method: str) -> None:
-        """Cancel the connection's timeout for a first request, because the server has accepted a
-        call of `method`. Idempotent.
+        """Record that the server has accepted a call of `method` on this connection, and cancel the
+        timeout for the first request. Idempotent.
 
-        The connection stops counting as unauthenticated, unless `method` is open to all callers.
+        If `method` requires authentication, also protect the connection from being closed to make
+        space for new ones. When file descriptors are scarce, only connections from other nodes get
+        this protection.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)

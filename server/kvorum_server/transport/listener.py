@@ -60,10 +60,14 @@ class End(Protocol):
 
 
 class Listener:
-    """Accepts connections and routes each to the server for its protocol.
+    """Accepts connections and routes each to the server for its protocol: kvorum's own TCP
+    protocol, HTTP/2 or HTTP/1.1.
 
-    ``handlers`` maps methods such as ``KV/Session`` to the handlers of frame streams. ``http``
-    creates the protocol for an HTTP/1.1 connection. ``unauthenticated`` limits the connections.
+    `handlers` serves kvorum's own protocol. It maps each method name, such as ``KV/Session``, to a
+    handler. `http` is a factory that returns an asyncio protocol for each HTTP/1.1 connection.
+
+    `unauthenticated` is the object that limits the number and memory of connections whose clients
+    have not authenticated yet.
     """
 
     def __init__(

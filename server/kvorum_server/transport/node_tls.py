@@ -41,8 +41,9 @@ class NodeDialler:
         """Open a stream that calls `method` on the node at `address`. Raise StreamBroken if the
         connection cannot be established.
 
-        Any node certificate is accepted, because addresses can be reassigned. The peer is
-        identified later by the name in its certificate.
+        With TLS, the peer must present a valid node certificate from a trusted CA. The name in the
+        certificate is not compared with `address`, because an address can be reassigned to another
+        node. A caller that expects a specific node must check that name itself.
         """
         dial = DIALS[transport]
         if self.tls is not None:

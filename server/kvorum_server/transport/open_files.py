@@ -48,8 +48,8 @@ class FileBudget:
 
     @classmethod
     def of(cls, config: Config, limit: int | None = None) -> Self:
-        """Return the budget of a node that may open `limit` files. By default, use the current
-        limit of this process.
+        """Return how many incoming connections each of the node's ports may have, if the process
+        may open `limit` files. The default for `limit` is the current limit of this process.
 
         >>> FileBudget.of(Config(), 1024)
         FileBudget(limit=1024, main=624, probes=0, dns=0)
@@ -67,9 +67,11 @@ class FileBudget:
         return cls(limit, available - probes - dns, probes, dns)
 
     def warning(self, clients: int) -> str:
-        """Return a warning if the main port cannot hold `clients` client connections besides the
-        new connections that have not sent a request yet. Otherwise return an empty string.
+        """Return a warning if the limit on open files is too low for `clients` client connections.
+        Otherwise return an empty string.
         """
+        # Besides the clients, the port needs capacity for connections that have not authenticated
+        # yet.
         if self.main >= clients + UNAUTHENTICATED_MAX:
             return ""
         return (

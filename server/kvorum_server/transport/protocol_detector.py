@@ -60,8 +60,9 @@ class Routes(Protocol):
     ) -> None:
         """Serve a connection that uses kvorum's own frame protocol instead of HTTP or gRPC.
 
-        The client's first frame has fully arrived, unless the call will be rejected without reading
-        it.
+        `opening` is the client's first line, which names the method to call. `rest` holds the bytes
+        received after that line. These bytes include the complete first frame, unless the request
+        is already known to be invalid, for example because its method is unknown.
         """
         ...
 

@@ -10,7 +10,9 @@ LOG_INTERVAL_SECONDS = 10.0
 
 
 class Limit(enum.Enum):
-    """A limit on incoming connections. The value is the remedy to log when the limit is reached."""
+    """An enum of the kinds of limits on incoming connections. Each member's value is advice for the
+    operator, which is logged when that limit is reached.
+    """
 
     OPEN_FILES = "raise the hard limit on open files (LimitNOFILE or 'ulimit -Hn'), and restart"
     PENDING_CONNECTIONS = "find the hosts that open connections without sending a request"

@@ -102,8 +102,8 @@ async def drive(
     """Exchange messages between `stream` and `transport` until the stream ends. One task reads from
     the transport, and another writes to it. Return the exceptions that these tasks raised.
 
-    `over` is called before any cleanup is awaited, because the handler of an accepted stream is
-    cancelled when the stream breaks. No frame is received after that call.
+    The callback `over` is called once when the stream ends, even if this coroutine is cancelled.
+    Its argument is the exception that ended the stream, or None. No message is received afterwards.
     """
     direct = transport if isinstance(transport, Direct) else None
     reader = asyncio.ensure_future(_read(stream, transport, direct))
@@ -115,6 +115,8 @@ async def drive(
     finally:
         if direct is not None:
             direct.deliver_to(None)
+        # Call this before the next await. When an incoming stream breaks, the server cancels the
+        # task that runs this function, so code after an await might never run.
         over(_error_of(reader) or _error_of(writer))
         reader.cancel()
         writer.cancel()

@@ -85,8 +85,10 @@ class UnauthenticatedConnections:
         return self._evict()
 
     def may_settle(self, connection: UnauthenticatedConnection) -> bool:
-        """Return whether `connection` may be marked as authenticated without exceeding the limit on
-        file descriptors for clients. That limit leaves some descriptors free for new connections.
+        """Return whether the node has capacity to keep `connection` as an authenticated connection.
+
+        Authenticated connections are never closed to make space for new ones. They may therefore
+        use only part of the node's file descriptors, so that new connections can still be accepted.
         """
         return self._settled_files + connection.files <= self._client_files_max
 

@@ -48,16 +48,18 @@ class RequestBudget:
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
     def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
-        """Add `added_bytes` to the memory used by `request`. While all requests together exceed the
-        memory limit, abort calls with a "node is overloaded" error.
+        """Add `added_bytes` to the memory used by `request`. If all requests together then exceed
+        the memory limit, abort requests with a "node is overloaded" error to free memory.
 
-        Slow requests are evicted first, so stalled clients cannot lock others out. If there are
-        none, `request` itself is evicted, so that the others can complete.
+        Requests that have held memory for at least ``SLOW_REQUEST_SECONDS`` are aborted first,
+        oldest first. If that does not free enough, `request` itself is aborted.
         """
         self.used_bytes += added_bytes
         self._started_at.setdefault(request, now)
         while self.used_bytes > self.bytes_max and request in self._started_at:
             oldest, started_at = next(iter(self._started_at.items()))
+            # Aborting slow requests keeps stalled clients from locking others out. If no request is
+            # slow, aborting the growing one lets the others complete.
             (oldest if now - started_at >= SLOW_REQUEST_SECONDS else request).evict()
 
     def release(self, request: PendingRequest, held_bytes: int) -> None:
@@ -98,7 +100,8 @@ class ReplyBudget:
     limit, large responses and stream messages are delayed, and other responses are still queued.
     Above twice the limit, the server closes the HTTP/2 connection that has the most unsent bytes.
 
-    Unsent bytes on connections that use kvorum's own TCP protocol lower ``limit``.
+    HTTP/2 shares this memory with kvorum's own TCP protocol. The more unsent bytes that protocol
+    holds, the lower ``limit`` is.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
@@ -110,9 +113,10 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Recompute the limit on unsent reply bytes that all HTTP/2 connections share.
-        `frame_bytes` is the number of unsent bytes on connections that use kvorum's own frame
-        protocol. These bytes reduce the limit.
+        """Update the memory limit for unsent HTTP/2 replies.
+
+        HTTP/2 and kvorum's own TCP protocol share one memory budget for replies. `frame_bytes` is
+        the amount that the TCP protocol uses now. The larger it is, the less remains for HTTP/2.
         """
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 
@@ -131,10 +135,12 @@ class ReplyBudget:
         return self.unsent_bytes > 2 * self.limit
 
     def admits_large_reply(self, connection_bytes: int, is_penalized: bool) -> bool:
-        """Return whether the node has enough memory to queue a large reply (above
-        ``SMALL_REPLY_BYTES``, 16 KiB).
+        """Return whether the node has enough memory to queue a reply of more than 16 KiB on a
+        connection that already has `connection_bytes` unsent bytes.
 
-        A reserve is kept for connections without a backlog, so slow clients do not delay others.
+        A connection with few unsent bytes may exceed the node's memory limit by a quarter, so that
+        slow clients do not delay fast ones. This exception does not apply if `is_penalized` is
+        true, which means that the client recently failed to read its replies.
         """
         is_entitled = connection_bytes <= SMALL_REPLY_BYTES and not is_penalized
         reserve = self.limit // 4 if is_entitled else 0

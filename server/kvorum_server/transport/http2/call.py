@@ -58,8 +58,8 @@ class CallHandler(Protocol):
         ...
 
     def cancelled(self) -> None:
-        """Stop serving the call, because the client has cancelled it or the connection has ended
-        it.
+        """Stop serving the call, because it has ended early. For example, the client has cancelled
+        the call, the connection has closed, or the server has aborted the call with an error.
         """
         ...
 

@@ -28,11 +28,12 @@ def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Convert the `headers` of an HTTP/2 request to an HTTP/1.0 request line and headers. The
     result omits ``Content-Length``.
 
-    In HTTP/1.0 the response body is never chunked, and it ends when the server closes. The engine
-    has already rejected names and values that contain line breaks.
+    The headers must not contain line breaks. The HTTP/2 parser already rejects such headers.
     """
     fields = list(headers)
     named = dict(fields)
+    # Use HTTP/1.0 so that the response body is never chunked and can be forwarded unchanged. The
+    # body ends when the HTTP server closes its transport.
     lines = [b"%s %s HTTP/1.0" % (named[b":method"], named.get(b":path", b"*"))]
     lines.append(b"host: " + named.get(b":authority", named.get(b"host", b"")))
     if cookies := [value for name, value in fields if name == b"cookie"]:
@@ -88,12 +89,13 @@ class PlainQueue:
 
 
 class PlainCall(asyncio.Transport):
-    """Passes one non-gRPC HTTP/2 request to the HTTP/1.1 server, by acting as its transport.
+    """An adapter that lets the node's HTTP/1.1 server handle one non-gRPC HTTP/2 request.
 
-    Only a limited number of these requests run at a time. The response is therefore buffered
-    without flow control until :meth:`leave_queue` is called, so that a client that does not read
-    cannot block other requests. Such a response is already complete in memory, and counts against
-    the node's limit on unsent replies.
+    To the HTTP/1.1 server, this object is the asyncio transport of a client connection. It delivers
+    the request in HTTP/1 format, and converts the server's response to HTTP/2.
+
+    By default, the whole response is buffered, even if the client reads slowly. The buffered bytes
+    count against the node's limit on unsent replies.
     """
 
     def __init__(
@@ -115,6 +117,9 @@ class PlainCall(asyncio.Transport):
         self._response_head: bytes | None = b""
         """The response so far; None once its headers have been sent."""
         self._is_closing = False
+        # PlainQueue runs only a limited number of requests at a time. If their responses could be
+        # paused, clients that do not read would block all other requests. Flow control therefore
+        # starts only in leave_queue(). A response written before that is already in memory.
         self._has_flow_control = False
         self._is_paused = False
 
@@ -128,11 +133,11 @@ class PlainCall(asyncio.Transport):
             protocol.data_received(request)
 
     def leave_queue(self) -> None:
-        """Stop counting this long-running request against the limit on concurrent HTTP requests, so
-        that a queued request can start.
+        """Stop counting this request against the limit on concurrent non-gRPC HTTP/2 requests, so
+        that a queued request can start. Call this for a request that may run for a long time, such
+        as a watch. The caller must enforce its own limit on the number of such requests.
 
-        From now on, its response is paused whenever the client reads too slowly. The handler must
-        limit the number of such requests.
+        This method also enables flow control: the response is paused if the client reads slowly.
         """
         self._has_flow_control = True
         self._queue.remove(self)
@@ -149,7 +154,9 @@ class PlainCall(asyncio.Transport):
         self._call.pin(len(message))
 
     def half_closed(self) -> None:
-        """Do nothing. This is never called, because only streaming requests report a half-close."""
+        """Do nothing. This callback is only invoked for streaming requests, and this class receives
+        its request as a single message.
+        """
 
     def writable(self) -> None:
         """Let the HTTP/1.1 server resume writing its response, because the HTTP/2 stream can accept
@@ -160,9 +167,8 @@ class PlainCall(asyncio.Transport):
             self._protocol.resume_writing()
 
     def cancelled(self) -> None:
-        """Report a lost connection to the HTTP/1.1 server, because the HTTP/2 call
-        was cancelled.
-        """
+        """Stop processing the request, because its HTTP/2 stream was cancelled."""
+        # To the HTTP/1.1 server that handles the request, this looks like a client disconnecting.
         self._disconnect()
 
     # --- asyncio.Transport ---
@@ -189,9 +195,10 @@ class PlainCall(asyncio.Transport):
             self._call.wait_for_capacity(0)
 
     def close(self) -> None:
-        """End the HTTP/2 response, because the HTTP/1.1 server has closed this transport. Reset the
-        stream instead if the response headers are incomplete.
+        """End the HTTP/2 response. If the response headers have not been sent yet, reset the stream
+        instead.
         """
+        # The HTTP/1.1 server marks the end of its response by closing its transport, this object.
         if self._response_head is None:
             self._call.finish_with([])
             self._disconnect()

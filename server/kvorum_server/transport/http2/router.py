@@ -30,8 +30,9 @@ class Method:
     """A gRPC method that the server offers. ``bind`` takes a client's address and credentials, and
     returns a factory. The factory creates one handler for each call from that client.
 
-    ``explain`` returns the status and message for a caller that is not authorized, if the method's
-    clients expect other ones than kvorum's.
+    ``explain`` is an optional function that converts an authorization error to a gRPC status and
+    message. For example, etcd's methods use it to return the errors that etcd clients expect. If it
+    is None, kvorum's own status and message are sent.
     """
 
     bind: Callable[[RemoteCaller], OpenCall]
@@ -42,7 +43,9 @@ class Method:
 @dataclass(frozen=True, slots=True)
 class Authorization:
     """A cached decision that a client may call a gRPC method. The client's later calls of that
-    method start from this object and skip the authorization check.
+    method skip the authorization check.
+
+    ``open_call`` creates the handler for each of those calls.
     """
 
     open_call: OpenCall
@@ -69,7 +72,7 @@ class Rejection:
         self.half_closed()
 
     def half_closed(self) -> None:
-        """End the rejected call with its error status and message."""
+        """Reject this call with its error status, now that the client has finished sending."""
         self._call.finish(self._ending[0], self._ending[1], [(ERROR_KEY, self._code)])
 
     def writable(self) -> None:
