@@ -32,11 +32,13 @@ class DirectoryInUse(StorageError):
 class DirectoryUnusable(StorageError):
     """The operating system denies access to the data directory."""
 
-    def __init__(self, directory: str, reason: str) -> None:
-        super().__init__(
-            f"cannot use {directory} as data directory: {reason}; "
-            "create it and make it writable for the user that runs kvorum-server"
-        )
+    def __init__(
+        self,
+        directory: str,
+        reason: str,
+        remedy: str = "create it and make it writable for the user that runs kvorum-server",
+    ) -> None:
+        super().__init__(f"cannot use {directory} as data directory: {reason}; {remedy}")
         self.directory = directory
         self.reason = reason
 

@@ -257,6 +257,7 @@ def _acquire_lock(descriptor: int, directory: Path) -> None:
         raise DirectoryUnusable(
             str(directory),
             f"the directory's file system does not support file locks ({error.strerror})",
+            "move the directory to a file system that supports them, such as ext4 or XFS",
         ) from error
 
 

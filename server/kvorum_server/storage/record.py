@@ -463,7 +463,8 @@ def _decode_applied(body: bytes) -> tuple[tuple[GroupId, int], ...]:
     (count,) = _COUNT.unpack_from(body)
     if len(body) != _COUNT.size + count * _APPLIED.size:
         raise CorruptRecord(
-            f"a checkpoint record for {count} groups has the invalid length {len(body)}"
+            f"a checkpoint record in the write-ahead log is corrupt: it lists {count} Raft groups, "
+            f"which requires {_COUNT.size + count * _APPLIED.size} bytes, but has {len(body)} bytes"
         )
     return tuple(_APPLIED.iter_unpack(body[_COUNT.size :]))
 

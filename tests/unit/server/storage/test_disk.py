@@ -61,7 +61,7 @@ def test_file_system_without_locks_is_rejected(
     monkeypatch.setattr(fcntl, "flock", flock)
     for opened in (FileDisk, ReadOnlyDisk):
         with pytest.raises(
-            DirectoryUnusable, match=r"not support file locks \(No locks available\);"
+            DirectoryUnusable, match=r"not support file locks \(No locks available\); move the"
         ):
             opened(tmp_path)
 
