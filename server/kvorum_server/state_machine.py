@@ -72,9 +72,11 @@ class MachineStatus:
 
 @dataclass(frozen=True, slots=True)
 class DeferredRequest:
-    """A command that the leader of one Raft group should send to another group. The field
-    ``conclude`` is a callback. It converts the response into the next command for the sender's
-    group.
+    """A command that the leader of one Raft group should send to another group, for example as a
+    step of a two-phase commit.
+
+    When the other group responds, the leader passes the response to the callback ``conclude``. The
+    callback returns a command for the leader to append to its own log, or None to retry later.
     """
 
     name: bytes
@@ -159,8 +161,9 @@ class StateMachine(Protocol):
         """Run `query` against this state machine's data. Call this only after the rows of all
         applied entries are written to the storage engine.
 
-        `log_time` (ms) is the group's log time on this replica, at least the stamp of the last
-        applied entry. `last_index` is the last index of this replica's log.
+        `log_time` is the current time (ms) on the clock that timestamps log entries. It must not be
+        earlier than the timestamp of the last applied entry. `last_index` is the index of the last
+        entry in this replica's log.
         """
         ...
 

@@ -121,13 +121,12 @@ def validate_hello(
     before: PeerHello | None = None,
     reached: tuple[int, int] = (0, 0),
 ) -> None:
-    """Validate a peer's handshake message, and raise HandshakeRejected if this node must not
-    communicate with the peer.
+    """Validate a peer's handshake message `other`, and raise HandshakeRejected if this node must
+    not communicate with the peer. `own` describes this node.
 
-    `own` describes this node. `other` is the peer's handshake message.
-
-    `before` is the previous hello from the same identity. `reached` is the highest log position
-    that the peer has reported to this process.
+    `before` and `reached` are used to detect a peer that runs on a copy of its data directory.
+    `before` is the peer's previous handshake message. `reached` is the highest position in its
+    write-ahead log that the peer has reported so far.
 
     >>> own = LocalNode("n1", 7, 1, 1, b"hash", None)
     >>> other = PeerHello(wire_version_min=1, wire_version_max=1, name="n2", identity=7)

@@ -63,8 +63,9 @@ class RejectedByPeer(Exception):
 
 
 class LocalPeer(Protocol):
-    """The information about this node that is needed to connect to other nodes: its handshake data
-    and the addresses of its peers. The interface also has a method to create a new cluster.
+    """The interface through which the networking code accesses the local node. It provides the
+    node's own details and the addresses of its peers. On the first startup, it also creates the
+    cluster once all initial nodes have connected.
     """
 
     def introduction(self) -> LocalNode:
@@ -139,10 +140,6 @@ class PeerStream(QueuedStream[Packet]):
 class Dialling:
     """Decides when to connect, and reconnect, to the peer at one address.
 
-    Normally only one of two nodes opens their connection. If the peer is responsible but does not
-    connect, this node tries too, soon after startup and then periodically. The peer may have a
-    wrong address for this node.
-
     Use it in a loop: sleep for the time that :meth:`pause` returns, connect to the peer that
     :meth:`contact` returns, and pass the result to :meth:`ended`.
     """
@@ -172,6 +169,8 @@ class Dialling:
         has_kept = bool(self._lost) and not self._streams.is_connected(self._wanted)
         if has_kept or self._streams.has_to_dial(self._wanted):
             return 0.0
+        # The peer should open the connection, but it may have a wrong address for this node. This
+        # node therefore tries too, soon after startup and then periodically.
         wait, self._wait = self._wait, FALLBACK_DIAL_SECONDS
         return wait * (1 + self._random()) / 2
 
@@ -318,9 +317,9 @@ class PeerStreams:
 
     def announce(self) -> None:
         """Send the record of the cluster's initial members and settings to all connected peers.
-        Call this once the record is durable.
 
-        A node forwards the record only after storing it durably, so it cannot be created twice.
+        The caller must first store the record durably. Otherwise this node could crash, lose the
+        record and create a second one that conflicts with the peers' copies.
         """
         self.refresh()
         for stream in self._streams.values():
@@ -507,8 +506,10 @@ class PeerStreams:
 
     def _may_exchange(self, hello: PeerHello) -> bool:
         """Return whether this node may exchange messages with the peer that sent the handshake
-        `hello`. The result is False only if this node belongs to a cluster and the peer is a new
-        node that is not a member yet.
+        `hello`.
+
+        If this node belongs to a cluster, return False for a new node that is still waiting to be
+        added to the member list. Return True in all other cases.
         """
         own = self._member.introduction()
         return own.bootstrap is None or not hello.fresh or is_member(own, hello.identity)
@@ -526,15 +527,15 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether the address in a peer's handshake message `hello` is already on this
-        node's list of peer addresses.
-
-        If it is listed for a different node, return True only if that node is connected and
-        advertises the same address.
+        """Return whether the address in a peer's handshake message `hello` is already in this
+        node's list of peer addresses. An outdated entry, left by another node that used the
+        address, does not count.
         """
         dialled = self._contacts.get(hello.address)
         if dialled is None or dialled.identity in (0, hello.identity):
             return dialled is not None
+        # The address is listed for another node. That entry is still valid if the other node is
+        # connected and advertises this address.
         other = self.hellos.get(dialled.identity)
         return (
             dialled.identity in self._streams
@@ -630,10 +631,10 @@ class PeerStreams:
     def _bootstrap_when_complete(self) -> None:
         """Create the cluster once all initial nodes are connected, if this node is listed first in
         ``initial_cluster``.
-
-        A hello without a live stream does not count, because that node may have stopped.
         """
         if self._member.introduction().bootstrap is None:
+            # Skip peers that have disconnected since their handshake, because they may have
+            # stopped.
             present = [self.hellos[identity] for identity in self._streams]
             bootstrap = self._member.create_bootstrap(
                 {one.name: one for one in present if one.fresh}
@@ -680,9 +681,11 @@ class PeerStreams:
             self._post(Bootstrapped(bootstrap))
 
     def end(self, stream: PeerStream, error: BaseException | None) -> StreamDecision:
-        """Unregister a stream that ended with `error`, or normally if it is None.
+        """Unregister a stream to a peer after the stream has ended. `error` is the exception that
+        ended it, or None.
 
-        The side that closes an established stream sends its reason, so that both nodes log it.
+        Return the status and reason that the caller should send to the peer, so that both nodes can
+        log why the stream ended.
         """
         peer = stream.peer
         if self._streams.get(peer.identity) is stream:

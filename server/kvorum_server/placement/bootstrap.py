@@ -113,13 +113,11 @@ def common_level(hellos: Iterable[PeerHello]) -> int:
 
 
 def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
-    """Return `config` with its cluster-wide options (``CLUSTER_SETTINGS``) set to the values in
-    `bootstrap`, which were fixed when the cluster was created.
+    """Return a copy of `config` in which the cluster-wide options (``CLUSTER_SETTINGS``) have the
+    values that the cluster was created with.
 
-    Replicas that apply an entry under different limits would diverge, so the values of the
-    bootstrapping node override each node's own. A setting that is missing from the record has its
-    default. ``session_window`` is capped at the largest value that can be sent to a client; no
-    session could ever be opened with a larger one.
+    The values are read from `bootstrap`. An option that is missing from `bootstrap` gets its
+    default. All nodes must use the same values, or their replicas would diverge.
 
     >>> configured = Config(session_window=7, tick_ms=10)
     >>> effective = with_cluster_settings(configured, Bootstrap(settings={"session_window": 64}))
@@ -130,16 +128,18 @@ def with_cluster_settings(config: Config, bootstrap: Bootstrap) -> Config:
     settings: dict[str, Any] = {
         name: bootstrap.settings.get(name, defaults[name]) for name in CLUSTER_SETTINGS
     }
+    # The reply that opens a client session carries this value in a 32-bit field. With a larger
+    # value, no session could be opened.
     settings["session_window"] = min(settings["session_window"], UINT32_MAX)
     return dataclasses.replace(config, **settings)
 
 
 def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
-    """Return warnings about settings that do not take effect. An option in `config` is ignored if
-    the cluster was created with another value. A cluster setting above its maximum is reduced to
-    that maximum.
+    """Return a warning for each cluster-wide option whose configured value does not take effect.
 
-    An option at its default counts as not set, because most nodes do not set these options.
+    `config` holds this node's values, and `bootstrap` holds the values that the cluster was created
+    with. A value in `config` is ignored if it differs from the cluster's value. A value in
+    `bootstrap` is reduced if it exceeds the option's maximum.
 
     >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
     ['leases_max is 9, but this cluster was created with 2 and cannot change it']
@@ -152,6 +152,7 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
         for name in CLUSTER_SETTINGS
         if bootstrap.settings.get(name, 0) > getattr(kept, name)
     ]
+    # Do not warn about an option that has its default, because most nodes leave these unset.
     return changed + [
         f"{name} is {getattr(config, name)}, but this cluster was created with "
         f"{getattr(kept, name)} and cannot change it"
@@ -208,15 +209,14 @@ def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, st
 
 
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
-    """Return the initial configuration of every group.
+    """Return the initial membership of every Raft group in a new cluster, by group id.
 
-    The catalog is on all nodes, with at most five voters. A partition is on ``replicas`` nodes,
-    with the preferred leader first. The write quorum applies only to partitions; the catalog always
-    uses majorities.
+    Group 0 stores the cluster's metadata. It has a replica on every node, and at most five of these
+    replicas vote. Every other group stores one data partition on ``bootstrap.replicas`` nodes, with
+    the preferred leader listed first.
 
-    The result depends only on the bootstrap record, so all nodes create the same replicas without
-    coordination. A single partition is placed on the first nodes; several are spread by the ring
-    (see ``ring.py``).
+    The result depends only on `bootstrap`, so all nodes compute the same result without
+    coordination.
 
     >>> members = [InitialMember(identity=identity) for identity in (11, 22, 33)]
     >>> groups = initial_configurations(Bootstrap(members=members, partitions=1, replicas=2))
@@ -224,6 +224,7 @@ def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]
     [[11, 22, 33], [11, 22]]
     """
     identities = tuple(member.identity for member in bootstrap.members)
+    # The catalog always uses majorities. The configured write quorum applies only to partitions.
     catalog = Configuration.initial(
         identities[:CATALOG_VOTERS_MAX], identities[CATALOG_VOTERS_MAX:]
     )
@@ -232,6 +233,7 @@ def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]
             identities[: bootstrap.replicas], write_quorum=bootstrap.write_quorum
         )
         return {CATALOG_GROUP: catalog, 1: only}
+    # Several partitions are spread over the nodes by consistent hashing (see `ring.py`).
     nodes = [
         RingNode(member.identity, number, member.zone, member.weight or 1)
         for number, member in enumerate(bootstrap.members, 1)

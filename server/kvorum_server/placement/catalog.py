@@ -96,9 +96,11 @@ class CatalogMachine:
 
         `space` is the number that prefixes the metadata's keys in the storage engine.
 
-        `removal_obstacle` returns why a node cannot be removed now, and `auth_obstacle` returns
-        why auth cannot be enabled; both return None if there is no obstacle. They are called only
-        at admission. Raises NewerFormat or DamagedRows if the rows cannot be read.
+        Two callbacks validate commands before they are appended to the Raft log. `removal_obstacle`
+        returns why a node cannot be removed now, or None. `auth_obstacle` returns why
+        authentication cannot be enabled now, or None.
+
+        Raises NewerFormat or DamagedRows if the stored metadata cannot be read.
         """
         self._space = space
         self._overlay = overlay
@@ -151,10 +153,11 @@ class CatalogMachine:
         return ()
 
     def admit(self, submission: Submission) -> Error | None:
-        """Validate the client command `submission` before it is appended to the replicated log.
-        Return the error to reject it with, or None to accept it.
+        """Validate `submission`, a command to change the cluster's metadata, before it is appended
+        to the Raft log. Return the error to reject it with, or None to accept it.
 
-        Rejects non-catalog commands, oversized requests and removals that would lose a quorum.
+        For example, this rejects key-value commands, oversized requests, and the removal of a node
+        that is needed for a quorum.
         """
         if submission.ByteSize() > self._config.request_bytes_max:
             limit = self._config.request_bytes_max
@@ -351,12 +354,13 @@ class CatalogMachine:
         """Write the new and changed account records, such as users or roles, to the storage table
         `table`. Delete the records that were removed.
 
-        `before` and `after` map names to the old and the new records. Records are compared with
-        ``is``, because there may be thousands.
+        `before` and `after` map names to the old and the new records. A changed record must be a
+        new object, because a record that was modified in place is not written.
         """
         for name in before.keys() - after.keys():
             self._overlay.delete(self._key(table, name.encode()))
         for name, message in after.items():
+            # Comparing the contents of thousands of records would be slow.
             if before.get(name) is not message:
                 row = message.SerializeToString(deterministic=True)
                 self._overlay.put(self._key(table, name.encode()), row)
@@ -494,14 +498,15 @@ class CatalogMachine:
     # --- Maintenance ---
 
     def maintenance(self, log_time: int) -> list[Submission]:
-        """Return the periodic commands that the leader should propose now.
+        """Return the periodic commands that the leader should propose now. `log_time` is the
+        current time on the cluster's clock, in milliseconds.
 
-        While auth is enabled, this is one no-op at regular intervals. Otherwise there are none.
-
-        Login tokens expire by the cluster's clock, whose current value is `log_time` (ms). That
-        clock is stored only as the timestamp of the last log entry, so the no-op saves it. A
-        restarted cluster and ``kvorum-server token`` both continue from the saved value.
+        While authentication is enabled, return a no-op command at regular intervals, so that the
+        current time is saved in the Raft log. Otherwise return an empty list.
         """
+        # Login tokens expire by the cluster's clock, which is stored only as the timestamp of the
+        # last log entry. That timestamp must be recent: the clock resumes from it after a cluster
+        # restart, and `kvorum-server token` uses it to compute a token's expiry time.
         if self.accounts.enabled and log_time - self._meta.stamp >= STAMP_MS:
             return [Submission(raise_level=RaiseLevel(level=self._level))]
         return []

@@ -128,7 +128,8 @@ def place(
 class _Layout:
     """An assignment of replicas to nodes while it is being computed.
 
-    The first node in each ``held`` list is the preferred leader.
+    The attribute ``held`` maps each Raft group to the list of nodes that hold its replicas. The
+    first node in each list is the group's preferred leader.
     """
 
     def __init__(
@@ -161,12 +162,12 @@ class _Layout:
         self._shares = self._fair_shares()
 
     def _fair_shares(self) -> dict[NodeId, float]:
-        """Return the target number of replicas for each node that accepts new replicas. The total
-        is divided among the zones first, and then among each zone's nodes by weight.
+        """Return the target number of replicas for each node that accepts new replicas.
 
-        A zone (failure domain) gets as few replicas of a partition as possible: one, if there are
-        enough zones. With zones of unequal size, that alone may determine a node's load. Weights
-        divide whatever the zone constraint leaves open.
+        The replicas are divided in proportion to the nodes' weights. However, spreading each
+        partition across zones (failure domains) takes priority over weights. For example, with
+        three zones and three replicas per partition, each zone gets a third of all replicas, even
+        if it has only one node.
         """
         every = len(self.held)
         capacity = {zone: min(self._zone_limit, size) * every for zone, size in self._zones.items()}
@@ -204,10 +205,12 @@ class _Layout:
     # --- Replicas ---
 
     def fill(self) -> None:
-        """Assign nodes to each group that has too few replicas.
+        """Assign nodes to each Raft group that has too few replicas. Nodes are chosen by these
+        criteria, most important first:
 
-        Prefer nodes whose zone has capacity for the group, then nodes below their target load, and
-        then the nodes closest to the group on the consistent hashing ring.
+        - The node's zone (failure domain) has fewer replicas of the group than the per-zone limit.
+        - The node holds fewer replicas than its fair share.
+        - The node is closest to the group's position on the consistent hashing ring.
         """
         for group, held in self.held.items():
             if len(held) == self._replicas:
@@ -233,10 +236,8 @@ class _Layout:
     def movable_replica(
         self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return a group whose replica can move from `source` to `target`, or None.
-
-        Groups in `excluded` are skipped. Of the others, the one nearest to `target` on the ring
-        wins.
+        """Return a Raft group whose replica can move from the node `source` to the node `target`,
+        or None if there is none. Groups in `excluded` are skipped.
         """
         node = self._nodes[target]
         options = [
@@ -244,6 +245,7 @@ class _Layout:
             for group in self._groups[source]
             if group not in excluded and self._fits(group, node, instead_of=source)
         ]
+        # Choose the group whose position on the consistent hashing ring is nearest to `target`.
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def move(self, group: GroupId, source: NodeId, target: NodeId) -> None:

@@ -91,11 +91,6 @@ class Roster:
     def is_spread(self) -> bool:
         """Whether the cluster has more than one data partition. If so, each node may hold replicas
         of only some partitions.
-
-        In that case, a new member starts with only a replica of the catalog, and a removed member
-        keeps its replicas until others take them over. The catalog leader plans these moves (see
-        ``planner.py``) and applies them with ``place``. A *draining* member is emptied in the same
-        way but remains a member.
         """
         return len(self.placements) > 2
 
@@ -217,6 +212,8 @@ class Roster:
             ring_number=self._free_number() if old is None else old.ring_number,
         )
         for placement in self.placements.values():
+            # With several partitions, an additional member starts with only a replica of the
+            # catalog. The catalog leader moves partitions to that member later (see `planner.py`).
             if placement.group == CATALOG_GROUP or old is not None or not self.is_spread:
                 self._seat(placement, command.identity, expected, old, version)
         if old is not None:
@@ -232,12 +229,12 @@ class Roster:
     ) -> None:
         """Assign a replica of one Raft group to the node `identity`, which is joining the cluster.
 
-        `placement` lists the nodes that should hold the group's replicas; its version becomes
-        `version`. `expected` is the record of the request to add the node, and specifies whether
-        the node is a non-voting learner.
-
-        `old` is the member that the node replaces, or None. A replacement gets a replica only if
-        `old` has one in this group, and votes only if `old` does.
+        Args:
+            placement: The list of nodes that should hold the group's replicas. Modified in place.
+            expected: The operator's request to add the node, as a voter or as a learner.
+            old: The member that the node replaces, or None. A replacement gets a replica only if
+                `old` has one in this group, and votes only if `old` does.
+            version: The new value of ``placement.version``, if the node is added.
         """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
@@ -280,10 +277,10 @@ class Roster:
     def remove(self, name: str, version: int, *, level: int = INITIAL_LEVEL) -> None:
         """Start removing the member `name` from the cluster. If a node of that name was added but
         has not joined yet, withdraw its permission to join instead.
-
-        If a node of the same name is expected as a replacement, cancel only that expectation (see
-        ``EXPECTED_FIRST_LEVEL``).
         """
+        # A member and its pending replacement can have the same name. From EXPECTED_FIRST_LEVEL on,
+        # only the replacement is cancelled, and the member stays. Below that feature level, the
+        # member is removed too.
         if name in self.expected and (self.named(name) is None or level >= EXPECTED_FIRST_LEVEL):
             del self.expected[name]
             return
@@ -300,6 +297,8 @@ class Roster:
         if self.is_spread and not member.learner:
             self._check_capacity_without(member)
         self.expected.pop(name, None)
+        # With several partitions, the member keeps its replicas until the catalog leader has moved
+        # them to other nodes (see `planner.py`).
         self._take_seats(member, version, immediately=not self.is_spread)
 
     def drain(self, command: DrainMember) -> None:
@@ -342,11 +341,11 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Start removing `member` from the cluster: mark it as leaving, and begin to unassign its
-        replicas.
+        """Start removing `member` from the cluster, and mark it as leaving.
 
-        Its partition replicas are unassigned now if `immediately` is set, or else when the planner
-        moves them. Its catalog replica is unassigned last.
+        If `immediately` is true, unassign its replicas of data partitions now. Otherwise the member
+        keeps them until they are moved to other nodes. In both cases, its replica of the cluster's
+        metadata is unassigned last.
         """
         member.leaving_since = version
         for expected in self.expected.values():

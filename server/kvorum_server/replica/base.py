@@ -99,10 +99,11 @@ class ReplicaBase:
         """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock
         supplies the timestamps of log entries.
 
-        A follower's copy of the clock lags, so a follower adds the time since it was last known to
-        be up to date. The estimate may therefore be later than the true value.
+        On a follower, the estimate may be later than the true value.
         """
         fresh_at = self.consensus.status().fresh_at
+        # A follower's copy of the clock lags, so add the time since the follower was last known to
+        # be up to date. This adds too much if an entry or heartbeat has advanced the copy since.
         age = self._now - fresh_at if fresh_at else 0
         return max(0, self.log_time + age - milliseconds)
 
@@ -124,17 +125,21 @@ class ReplicaBase:
         return SnapshotMeta(index, term, self.machine.status().log_time, self.applied_configuration)
 
     def quorum_is_full(self) -> bool:
-        """Return whether this node's disk is full, or too few replicas have space for a quorum.
-
-        Always False for the catalog: it is small, and a membership change may be the remedy.
+        """Return whether this node's disk is full, or too few replicas have free disk space to form
+        a quorum. Always return False for group 0, which stores the cluster's metadata.
         """
         if self.group == CATALOG_GROUP:
+            # The metadata is small and must stay writable, so that an operator can add or replace
+            # nodes when disks are full.
             return False
         return self.disk_full or not self.consensus.quorum_has_space()
 
     def disk_full_reason(self) -> str | None:
         """Return the error message for writes that add data, if a full disk or the storage quota
-        prevents them. Otherwise return None. The catalog accepts all writes.
+        prevents them. Otherwise return None.
+
+        Always return None for group 0, which stores the cluster's metadata and is exempt from both
+        limits.
         """
         if not self.quorum_is_full():
             return None if self.group == CATALOG_GROUP else self.quota_rejection
@@ -159,11 +164,9 @@ class ReplicaBase:
         self._sender_nodes[source] = peer
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the id of the node that hosts `replica`, or None if it is unknown. If the
-        configuration does not list the replica, use the node from which its messages came.
-
-        The fallback is needed because the leader may have joined after this replica's last entry.
-        """
+        """Return the id of the node that hosts `replica`, or None if it is unknown."""
+        # The local configuration may be too old to list `replica`, for example if `replica` joined
+        # recently and is now the leader. In that case, use the node that sent its messages.
         return self.consensus.configuration.identity_of(replica) or self._sender_nodes.get(replica)
 
     def send(self, target: ReplicaId, message: Message, outbox: Outbox) -> None:

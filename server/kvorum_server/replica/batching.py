@@ -220,26 +220,28 @@ def _stores_nothing(txn: Txn) -> bool:
 
 
 def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes:
-    """Mark commands so that they fail with a LOCKED error, because an earlier request is waiting
-    for their keys. Return all `submissions` as an encoded batch.
+    """Set the ``must_yield`` flag on the commands at the indexes `positions` in `submissions`.
+    Return all `submissions` as an encoded batch.
 
-    `positions` holds the indexes of the commands to mark. They are still appended to the log, and
-    fail only when they are applied. Only then is it known whether a command is a retry of one that
-    has already taken effect.
+    A flagged command fails with a LOCKED error when it is applied, so that it cannot overtake an
+    earlier request that is waiting for the same keys.
     """
+    # These commands cannot be rejected now. One of them may be a retry of a command that has
+    # already taken effect, and must then get the original result. That is known only at apply time.
     for position in positions:
         submissions[position].must_yield = True
     return CommandBatch(submissions=submissions).SerializeToString()
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return an encoded LOCKED error for each Prepare command whose keys an earlier request is
-    waiting for. The errors are keyed by the command's index in `submissions`.
+    """Return LOCKED errors for Prepare commands (phase one of a two-phase commit) that conflict
+    with an earlier request.
 
-    `positions` lists the indexes of all commands that conflict with an earlier request. This
-    function is used below feature level 5, where only Prepare (phase one of a commit) can be
-    rejected for that reason.
+    `positions` holds the indexes of all conflicting commands in `submissions`. The result maps the
+    index of each Prepare among them to an encoded error.
     """
+    # This is the fallback for feature levels below RESERVATION_LEVEL, which ignore the `must_yield`
+    # flag. At those levels, only Prepare commands give way to earlier requests.
     result = locked().result().SerializeToString()
     return {index: result for index in positions if submissions[index].HasField("prepare")}
 
@@ -247,8 +249,6 @@ def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dic
 def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, level: int) -> bool:
     """Add the authenticated user's numeric id and quotas to each command in `submissions`, before
     it is appended to the Raft log. Return whether any command was modified.
-
-    Leases that the user must not renew are removed from keep-alives.
     """
     has_changed = False
     for submission in submissions:
@@ -259,6 +259,7 @@ def _add_user(submissions: Iterable[Submission], authorizer: Authorizer | None, 
         if authorizer is None:
             continue
         if submission.HasField("lease_keep_alive"):
+            # Replace the id of each lease that the user may not renew with 0.
             has_changed |= authorizer.mask_forbidden_leases(submission)
         has_changed |= authorizer.drop_session(submission)
         if level >= LIMITS_LEVEL:
@@ -393,10 +394,7 @@ class Batcher:
                 return 1
 
     def _weight_of_txn(self, txn: Txn) -> int:
-        """Estimate the maximum number of keys that `txn` touches, counting both branches.
-
-        All ranges share one ``range_keys_max`` budget.
-        """
+        """Estimate the maximum number of keys that `txn` touches, counting both branches."""
         weight = 1 + len(txn.compares) + len(txn.success) + len(txn.failure)
         touched = sum(self._range_weight for compare in txn.compares if compare.range_end)
         for branch in (txn.success, txn.failure):
@@ -413,6 +411,7 @@ class Batcher:
                         touched += (not query.count_only and query.limit) or self._range_weight
                     case "delete_range" if operation.delete_range.range_end:
                         touched += self._range_weight
+        # `range_keys_max` limits the total for all ranges of a transaction, not each range.
         return weight + min(touched, self._range_weight)
 
     def take(self) -> list[Batch]:

@@ -167,9 +167,9 @@ class Outbox:
 
     def into(self, effects: Effects) -> None:
         """Copy this outbox's messages, replies, watch events and statistics into `effects`, the
-        output that the node sends next.
+        result of processing one batch of events.
 
-        Write-ahead log records are not included; they become a separate Write.
+        Records for the write-ahead log are not copied. The caller must handle them separately.
         """
         for peer, envelopes in self.urgent.items():
             effects.messages[peer] = envelopes

@@ -84,7 +84,7 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether any item is queued or any connection is paused."""
+        """Whether any client connection has a queue here that is non-empty or paused."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
@@ -251,12 +251,12 @@ class ReadQueue:
         return self._points.is_ready or self._ranges.is_ready
 
     def _enqueue(self, queries: list[Waiting], responses: "ReadResponses") -> None:
-        """Queue `queries` for execution; the replica has applied all entries that they must see.
-
-        Single-key reads run immediately if no other is queued and ``responses.budget``, the limit
-        on read work, allows them.
+        """Queue `queries` for execution. The caller must ensure that the replica has applied all
+        log entries that these queries must see.
         """
         budget, points = responses.budget, self._points
+        # Single-key reads skip their queue and run immediately if that queue is empty and the
+        # budget allows them.
         is_queue_empty = not points.is_in_use and len(queries) <= budget.points
         for connection, request, query, arrived_at in queries:
             read = PendingRead(query, arrived_at, responses.moment)
@@ -370,10 +370,6 @@ class ReadQueue:
     ) -> bool:
         """Postpone a query if its `result` shows that a transaction has locked the queried keys.
         Return True if the query will be retried later, or False if `result` is final.
-
-        The retry of a linearizable read ignores locks that were acquired after the first attempt,
-        as a retry by the client would. A read in an optimistic transaction waits for those newer
-        locks too, because it needs the values that their owners write.
         """
         replica = self._replica
         query, log_time = read.query, replica.log_time
@@ -383,6 +379,10 @@ class ReadQueue:
             read.locked_since = log_time
         if not replica.is_leader or log_time - read.locked_since > LOCKED_MS_MAX:
             return False
+        # Record the time of the first attempt, as a client does when it retries. The retry then
+        # ignores newer locks (single key) or has priority over new writers (range). A read in an
+        # optimistic transaction must wait for newer locks too, because it needs the values that
+        # their owners write.
         if query.consistency == Query.LINEARIZABLE and not query.asked_at:
             query.asked_at = result.error.log_time
         self._locked.append((connection, request, read))
@@ -401,7 +401,9 @@ class ReadQueue:
         self._ranges.pause(connection)
 
     def resume(self, connection: int) -> None:
-        """Resume the queries of a client whose replies have drained."""
+        """Resume running the queries of the client `connection`, which were paused because the
+        client was reading its replies too slowly.
+        """
         self._points.resume(connection)
         self._ranges.resume(connection)
 
@@ -464,8 +466,8 @@ class ReadResponses:
         self._group = group
 
     def keep_alive(self, connection: int, read: PendingRead) -> None:
-        """Schedule an empty reply to the client `connection`, if it has waited long enough for the
-        unfinished query `read` since the last one.
+        """Schedule an empty reply that shows the client `connection` that its query `read` is still
+        running. Each query gets at most one such reply every ``KEEP_ALIVE_SECONDS``.
         """
         if connection > 0 and self.moment - read.kept_alive_at >= KEEP_ALIVE_SECONDS:
             read.kept_alive_at = self.moment

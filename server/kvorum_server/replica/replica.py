@@ -202,14 +202,16 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has no work left. Sending Raft messages does not count as
-        work: if nothing else is pending, this method moves the messages to `outbox` itself.
+        """Return whether this replica has no work left.
 
-        This is a fast path, because most incoming messages only update timestamps.
+        As a side effect, this method may move outgoing Raft messages to `outbox`. Those messages
+        then do not count as remaining work.
         """
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
             return False
+        # Most incoming messages, such as heartbeats, need at most a response. Sending it here is
+        # cheaper than a full call of `drain`.
         if consensus.output.messages:
             for target, message in consensus.take_messages():
                 self.send(target, message, outbox)
@@ -376,12 +378,8 @@ class Replica(ReplicaBase):
         """Discard old log entries, now that the state machine's data is durable up to the log index
         `checkpoint_index`.
 
-        Keep the last ``log_tail_entries`` of those entries for slow followers. Also keep the
-        entries that followers will need after installing a snapshot. Both are dropped if the log is
-        too large for `log_bytes_max`, this replica's share of the node's limit.
-
-        Entries up to the previous `checkpoint_index` are not kept for slow followers. Otherwise the
-        few entries of an idle group would keep all later write-ahead log segments on disk.
+        Some of those entries are kept for followers that are behind, unless the log is too large.
+        `log_bytes_max` is the size limit for this replica's log.
         """
         tail = self._config.log_tail_entries
         needed_from = self.transfers.needed_from()
@@ -390,8 +388,13 @@ class Replica(ReplicaBase):
         if any(self.log_start < skipped <= checkpoint_index for skipped in self._skipped):
             # A follower unaware of the skip would apply the entry if it received the log.
             tail, needed_from = 0, None
+        # Keep the last `tail` entries for slow followers, but only those after the previous
+        # checkpoint. Otherwise an idle group would keep its last entries forever. Those entries
+        # would hold up the deletion of write-ahead log segments, which all groups share and which
+        # are deleted oldest first.
         index = max(self.checkpoint_index, checkpoint_index - tail)
         if needed_from is not None and self.consensus.log_bytes <= log_bytes_max:
+            # Also keep the entries that followers will need after installing a snapshot.
             index = min(index, needed_from)
         self.checkpoint_index = max(self.checkpoint_index, checkpoint_index)
         if index <= self.log_start:

@@ -116,9 +116,10 @@ class Requests:
     ) -> None:
         """Validate a client's commands, and queue them for the next log entry or reject them.
 
-        `level` is the feature level of that entry.
+        `level` is the cluster's feature level: the version of the format of new log entries.
 
-        `authorizer` checks the client's permissions. If it is an Error, all commands get it.
+        `authorizer` checks the client's permissions. To reject every command, for example after
+        failed authentication, pass an Error instead.
         """
         replica = self._replica
         connection, ids = proposed.connection, proposed.ids
@@ -212,15 +213,14 @@ class Requests:
     def queue_follow_up(
         self, deferred: bytes, submission: Submission, in_flight_max: int, *, is_urgent: bool
     ) -> None:
-        """Queue `submission`, a command that this node generated itself, usually to continue a
-        transaction after another Raft group has responded.
+        """Queue `submission`, a command that this node generated itself, such as the next step of a
+        two-phase commit.
 
-        `deferred` is the name of the request to which that group responded. The command is proposed
-        immediately if `is_urgent` is true, and otherwise at the next timer tick. It is ignored if
-        `in_flight_max` commands of its kind are already queued or in flight.
+        The command is appended to the Raft log immediately if `is_urgent` is true, and otherwise at
+        the next timer tick. While the log is full, the command stays queued.
 
-        If the log is full, the command stays queued. Dropping it would cause the request to be sent
-        again, which would fill the logs of the other groups.
+        `deferred` is a key for detecting duplicates. Do nothing if a command with the same key is
+        already queued, or if `in_flight_max` commands of the same type are queued or in flight.
         """
         admitted = _own_command(submission)
         if deferred not in self.follow_ups and self._own[admitted.ids[0]] < in_flight_max:
@@ -229,10 +229,11 @@ class Requests:
             self._follow_ups_are_due |= is_urgent
 
     def flush_postponed(self) -> None:
-        """Add the postponed commands to the next log entry. These commands finish transactions, and
-        were postponed to share a log entry with other commands.
+        """Add all postponed commands to the next log entry. These commands finish transactions, and
+        were postponed so that they could share a log entry with other commands.
 
-        Their locks are then released before later commands run.
+        Call this before queuing a new command, so that the finished transactions release their
+        locks before the new command runs.
         """
         for connection, admitted in self._postponed:
             self._batcher.add(connection, admitted)
@@ -246,10 +247,9 @@ class Requests:
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
     def tick(self) -> None:
-        """Schedule all postponed transaction commands for the next log entry. Called every timer
-        tick.
+        """Handle a timer tick: schedule all postponed commands to be appended to the Raft log.
 
-        Commands that continue or finish transactions may wait up to one tick, so that they can
+        Non-urgent steps of a two-phase commit are postponed for up to one tick, so that they can
         share a log entry with other commands.
         """
         self._follow_ups_are_due = bool(self.follow_ups)
@@ -355,14 +355,16 @@ class Requests:
         return None
 
     def _propose_follow_ups(self, level: int) -> None:
-        """Append the queued commands that this node generated itself, usually to continue
-        transactions. If the log is full, the remaining commands stay queued.
+        """Append to the Raft log the queued commands that this node generated itself, such as the
+        next steps of two-phase commits. If the log is full, the remaining commands stay queued.
         """
         self._log_was_full = False
         for admitted in self.follow_ups.values():
             self._urgent.add(THIS_NODE, admitted)
         for batch in self._urgent.take():
             if self._append(level, batch) is not None:
+                # Keep the commands. If they were dropped, this node would resend the requests that
+                # led to them, and those requests would fill the logs of other groups.
                 # Try again before every client batch, or clients would take all freed capacity.
                 self._log_was_full = True
                 return
@@ -488,9 +490,9 @@ def _only_finishes(admitted: Admitted) -> bool:
 def _own_command(submission: Submission) -> Admitted:
     """Wrap a command that this node generated in a one-command batch, without validating it. The
     command can then share a log entry with client commands.
-
-    Its request id is its kind: the field number of the command in ``Submission``.
     """
+    # The command has no client and therefore no request id. Use the protobuf field number of the
+    # command's type instead, so that commands in flight can be counted by type.
     kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
     encoded = CommandBatch(submissions=[submission]).SerializeToString()
     return Admitted([submission], [kind], encoded)

@@ -30,9 +30,11 @@ Row = tuple[bytes, bytes]
 
 
 def chain_checksum(checksum: int, rows: tuple[Row, ...]) -> int:
-    """Extend the running `checksum` with `rows`, including their key and value lengths.
+    """Return the CRC-32C `checksum` extended with `rows`, including their key and value lengths.
 
-    It is one CRC-32C over all chunks, so it also detects rows lost between two chunks.
+    A snapshot is sent in chunks, and `rows` holds the rows of one chunk. Passing each result to the
+    next call gives one checksum for the whole snapshot, which also detects rows lost between
+    chunks.
 
     >>> chain_checksum(0, ((b"ab", b"c"),)) == chain_checksum(0, ((b"a", b"bc"),))
     False
@@ -52,8 +54,10 @@ class SnapshotSender:
     """Sends one snapshot to one follower, chunk by chunk.
 
     A chunk holds at most ``snapshot_chunk_bytes``; a larger row gets its own chunk. Only
-    unacknowledged chunks are kept in memory, at most ``snapshot_window`` of them. The only cost of
-    the engine snapshot is that the engine cannot free old rows while it is open.
+    unacknowledged chunks are kept in memory, at most ``snapshot_window`` of them.
+
+    The rows are read from `view`, a point-in-time view of the storage engine. The engine cannot
+    free old rows until :meth:`close` releases that view.
     """
 
     def __init__(
@@ -167,18 +171,12 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Receives one snapshot from the leader, chunk by chunk and in order.
+    """Receives one snapshot from the leader, chunk by chunk and in order. ``next_number`` is the
+    number of the next expected chunk, from which the leader resends after a loss.
 
-    Each response names the next expected chunk. After a gap, a duplicate or a lost response, the
-    sender resumes from that chunk.
-
-    The rows are stored apart from the replica's current data, under the new key prefix number
-    `space`. The write-ahead log does not refer to that prefix until the snapshot is installed. If
-    the transfer is interrupted, the next startup or transfer deletes the rows.
-
-    The row that holds the applied index is written with the last chunk. A partial snapshot
-    therefore never appears complete, even if the storage engine restarts from files that predate
-    the installation.
+    The received rows are stored under a new key prefix, identified by `space`. The replica's
+    current data therefore stays intact until the snapshot is installed. If the transfer is
+    interrupted, the next startup or transfer deletes the received rows.
     """
 
     def __init__(self, *, source: ReplicaId, chunk: SnapshotChunk, space: int) -> None:
@@ -212,6 +210,9 @@ class SnapshotReceiver:
         self.complete = chunk.last
         self.idle_ticks = 0
         self._received_bytes += size_of(chunk.rows)
+        # Hold back the row with the applied index until the last chunk, because that row marks the
+        # data as complete. After a crash, the engine may have only the earlier chunks on disk, and
+        # they must not be mistaken for a complete snapshot.
         self._meta_rows += tuple(row for row in chunk.rows if row[0] == META_KEY)
         rows = tuple(row for row in chunk.rows if row[0] != META_KEY)
         return rows + self._meta_rows if chunk.last else rows

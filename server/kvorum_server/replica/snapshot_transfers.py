@@ -128,15 +128,11 @@ class SnapshotTransfers:
             self._wanted.add(target)
 
     def begin_rebuild(self, target: ReplicaId, wanted: SnapshotWanted) -> None:
-        """Schedule a snapshot for the follower `target`, which has lost its state machine data. Do
-        nothing if one is already being sent, because the follower repeats its request periodically.
+        """Schedule sending a snapshot to the follower `target`, which has lost its state machine
+        data but still has its log. `wanted` is the follower's request for the snapshot.
 
-        Such a follower still has its log and keeps acknowledging entries, so its log index does not
-        show whether the snapshot has arrived. The transfer ends when the last chunk is
-        acknowledged.
-
-        The follower can install any snapshot that leaves no gap before its log, even one older than
-        the commit index. If the snapshot is unusable, the follower requests another.
+        The follower repeats that request periodically until its data is restored. Do nothing if a
+        snapshot is already being sent to `target`.
         """
         replica = self._replica
         configuration = replica.consensus.configuration
@@ -145,6 +141,8 @@ class SnapshotTransfers:
         if target in self._senders or configuration.identity_of(target) is None:
             return
         self._wanted.add(target)
+        # This follower keeps acknowledging log entries, so its log index does not show whether the
+        # snapshot has arrived. The transfer ends when the last chunk is acknowledged instead.
         self.rebuilding.add(target)
 
     def _end_arrived(self) -> None:
@@ -232,11 +230,10 @@ class SnapshotTransfers:
         self._tail_ticks = 0
 
     def _refill_budget(self) -> None:
-        """Set the number of snapshot bytes that this replica may send during the next tick.
+        """Set the number of snapshot bytes that this replica may send during the next timer tick.
 
-        Without a limit, chunks for new replicas would compete with client requests. The groups that
-        send snapshots share the node's ``snapshot_bytes_per_second``. Unused budget does not
-        accumulate, so there are no bursts, and a node that misses ticks sends less.
+        This limit keeps snapshot transfers from slowing down client requests. All Raft groups on
+        the node share the rate ``snapshot_bytes_per_second``.
         """
         config = self._config
         # A lagging voter is not throttled, because the group tolerates fewer failures until it has
@@ -246,6 +243,8 @@ class SnapshotTransfers:
             return
         share = config.snapshot_bytes_per_second * config.tick_ms // (1000 * self.sharers)
         least = config.snapshot_chunk_bytes * CHUNKS_PER_TIMEOUT // config.snapshot_timeout_ticks
+        # Unused budget does not accumulate, so there are no bursts. An overloaded node runs fewer
+        # ticks and therefore sends less.
         self._budget = min(self._budget, 0) + max(share, least, 1)
 
     @property
@@ -315,9 +314,8 @@ class SnapshotTransfers:
         If this node's disk is full, ignore the chunk too. The leader resends it and eventually
         times out.
 
-        The first chunk allocates a new storage key prefix for the rows. After the last chunk, the
-        ReplicaManager flushes the storage engine, and then installs the snapshot. The change to the
-        Raft log and the ``SnapshotInstalled`` record are stored in one atomic write.
+        This method does not install the snapshot. After the last chunk, the ReplicaManager flushes
+        the rows to disk and installs them atomically.
 
         An unfinished transfer and its rows are dropped if the commit index passes the snapshot's
         index, the leader changes, or the transfer times out.
@@ -328,6 +326,8 @@ class SnapshotTransfers:
         consensus = replica.consensus
         if chunk.term != consensus.term or consensus.leader != source:
             return
+        # A follower that lost only its state machine data can use a snapshot older than its commit
+        # index, provided that its log still has all entries after the snapshot.
         useful = (
             chunk.meta.index >= replica.log_start
             if consensus.rebuilding
@@ -401,9 +401,11 @@ class SnapshotTransfers:
 
     @property
     def in_progress(self) -> bool:
-        """Whether this replica has unfinished snapshot work. That work is sending or receiving a
-        snapshot, keeping the log entries after one for a follower, or deleting stored rows that a
-        transfer has left unused.
+        """Whether this replica has any of the following snapshot work left:
+
+        - Sending or receiving a snapshot.
+        - Keeping the log entries that a follower needs after it installs a snapshot.
+        - Deleting stored rows that a snapshot transfer no longer uses.
         """
         return bool(
             self._senders
@@ -439,12 +441,12 @@ class SnapshotTransfers:
             self.abandon()
 
     def _tick_tail(self) -> None:
-        """Check the followers that are catching up from ``LogTail``, an on-disk copy of compacted
-        log entries. Stop sending to a follower that has timed out, or whose next entry is in the
-        in-memory log.
+        """Handle a timer tick for ``LogTail``, an on-disk copy of compacted log entries from which
+        followers catch up after a snapshot.
 
-        The ``LogTail`` is discarded when no follower has needed it for one timeout, or when the
-        disk is full.
+        A follower stops using the copy when the in-memory log has its next entry, or when it has
+        made no progress for too long. The copy is discarded when no follower has used it recently,
+        or when the disk is full.
         """
         replica = self._replica
         for target, catch_up in list(self._catching_up.items()):

@@ -126,17 +126,18 @@ class StateCheck:
     """Runs one replica's part of the consistency check, which compares hashes of the replicas'
     data. It also keeps the result of the last check.
 
-    A group runs one round at a time:
+    A Raft group runs one check at a time:
 
-    1. The leader proposes ``hash_state`` on an operator's request, and every
-       ``state_hash_interval_ms`` of log time if there were commands since the last round.
-    2. Each replica pauses applying after that entry. Once its rows are written, it takes an engine
-       snapshot, which is at the same index on every replica.
-    3. It hashes the snapshot, some rows per tick (see ``state_hash.py``), and sends the hash to the
-       leader. It resends every ``RESEND_TICKS`` for a while in case of loss.
-    4. The leader compares once it has its own hash and all connected members have responded or
-       timed out. The hash of a majority of voters is correct. A replica with a different hash
-       receives ``StateDamage`` and rebuilds its state; if that is the leader, it steps down.
+    1. The leader appends a ``hash_state`` entry to the log. It does so on an operator's request,
+       and every ``state_hash_interval_ms`` if there were commands since the last check.
+    2. Each replica applies the log up to that entry, takes a snapshot of its data, and then resumes
+       applying. All replicas therefore hash the data at the same log index.
+    3. Each replica hashes its snapshot, a few rows per timer tick (see ``state_hash.py``). It sends
+       the hash to the leader, several times in case a message is lost.
+    4. The leader compares the hashes once it has its own and all connected members have responded
+       or timed out. The hash that a majority of voters computed is considered correct.
+    5. A replica with a different hash discards its data and requests a copy from the leader. If the
+       leader's own hash differs, the leader steps down.
     """
 
     def __init__(
@@ -195,8 +196,11 @@ class StateCheck:
         return self._due_index is not None
 
     def start_hashing(self, engine: Engine, space: int) -> None:
-        """Start hashing this replica's data if a consistency check is waiting for that. Call this
-        after the applied rows are written to the storage engine.
+        """Start hashing this replica's data if a consistency check is waiting to start. Otherwise
+        do nothing.
+
+        The hash is computed from a snapshot of `engine`. The caller must therefore first write the
+        changes of all applied log entries to `engine`.
         """
         if self._due_index is not None:
             self._stop_hashing()
@@ -287,8 +291,9 @@ class StateCheck:
         """Whether the replicas' data hashes differ and none has a majority. In that case even the
         leader's data may be corrupt.
 
-        This raises an alarm, but nothing is repaired automatically. The leader sends no snapshots,
-        so that a lagging replica cannot turn a corrupt state into the majority.
+        This raises an alarm, but nothing is repaired automatically. The leader also stops sending
+        snapshots. Otherwise it could copy corrupt data to another replica, and that data would then
+        have a majority.
         """
         return (
             self.last_result is not None

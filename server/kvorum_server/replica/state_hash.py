@@ -48,6 +48,9 @@ def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bo
             # Event rows are ordered by revision, so the compacted ones can be skipped.
             start += EVENT_KEY.pack(compacted + 1, 0)
         for key, value in view.scan(start, end):
+            # An old version that is still readable is skipped too, because each replica moves it
+            # from its event row to its history row at a different time. Rows above the compacted
+            # revision are never deleted or moved.
             is_old = (
                 table is Table.HISTORY
                 and REVISION.unpack_from(key, len(key) - REVISION.size)[0] <= compacted
@@ -59,16 +62,14 @@ def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """Yield the storage rows that must be equal on all replicas that have applied the same log
     entries.
 
-    Keys are returned without the replica's key prefix. These rows may differ, and are omitted:
+    Keys are returned without the replica's key prefix. Each replica deletes compacted history at
+    its own pace (see ``kv/compaction.py``), so these rows may differ and are omitted:
 
-    - The row ``CLEARED``, which records how much compacted history this replica has deleted.
-    - Past key versions and watch events at or below the compacted revision. Each replica deletes
-      them at its own pace (see ``kv/compaction.py``). Newer rows are never deleted or moved, and
-      the compacted revision itself is in a row that is yielded.
+    - Past key versions and watch events at or below the compacted revision.
+    - The row ``CLEARED``, which records how much of that history this replica has deleted.
 
-    This omits one kind of readable data: a key version that was written at or before the compacted
-    revision and replaced after it. Each replica moves such a version from its event row to its
-    history row at a different time.
+    Some omitted versions can still be read by clients. For example, if a key was written at
+    revision 5 and overwritten at 20, its first value remains readable after a compaction at 10.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:

@@ -44,10 +44,10 @@ class LogMoments:
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
-        """Return the two times at which the log entry at `index` became durable and was committed.
-        A time is 0 if that event has not happened or was not recorded.
+        """Return the times (durable, committed) of the log entry at `index`. A time is 0 if that
+        event has not happened or was not recorded.
 
-        Must be called in index order.
+        Each call discards the times of earlier entries, so `index` must not decrease between calls.
         """
         return _moment_of(self._durable, index), _moment_of(self._committed, index)
 
@@ -66,8 +66,10 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 
 
 class ServedRequests:
-    """Counts completed requests for metrics. Requests share a counter if they have the same Raft
-    group, the same operation and the same arrival time.
+    """Counts completed requests, and records their timing for latency metrics.
+
+    Requests that arrive in one batch all have the same arrival time. They share one record if they
+    also have the same Raft group and operation.
     """
 
     __slots__ = ("_of",)
@@ -122,8 +124,10 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the counts of completed requests, for metrics. Requests are counted together if
-        they have the same Raft group, operation and arrival time. The counts are in order of
-        creation.
+        """Return the counts and timings of the completed requests, for metrics. There is one item
+        for each combination of Raft group, operation and arrival time.
+
+        The items are in the order in which they were first recorded. This method does not clear
+        them.
         """
         return list(self._of.values())
