@@ -163,9 +163,9 @@ def validate_hello(
     is_known = before is not None and (before.boot, before.process) == (other.boot, other.process)
     if position(other.recovered_end) < reached and not is_known:
         raise HandshakeRejected(
-            f"the data directory of {other.name} is an old copy: its log is shorter than "
-            f"{other.name} reported earlier, so votes and entries may be missing; give it an "
-            f"empty --data directory and run `kvorum member replace {other.name}`"
+            f"the data directory of {other.name} is an old copy: the node previously had a longer "
+            f"log, so votes and log entries may be missing; give {other.name} an empty --data "
+            f"directory and run `kvorum member replace {other.name}`"
         )
     if own.bootstrap is None:
         _validate_as_fresh(own, other)
@@ -217,8 +217,8 @@ def _validate_as_fresh(own: LocalNode, other: PeerHello) -> None:
     if own.joining:
         if other.fresh:
             raise NotExpected(
-                f"{other.name} belongs to no cluster yet; list members of a running cluster in "
-                "--join"
+                f"cannot join through {other.name}, which belongs to no cluster yet; set --join to "
+                "the addresses of nodes in a running cluster"
             )
         return
     if other.joining and other.fresh:
@@ -332,8 +332,8 @@ def _reject_unexpected(own: LocalNode, other: PeerHello) -> None:
 def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHello) -> None:
     if other.initial_cluster_hash != bootstrap.initial_cluster_hash:
         raise HandshakeRejected(
-            f"{other.name} was started with a different --initial-cluster than the cluster of "
-            f"{own.name} was created with; use the original value"
+            f"the --initial-cluster value of {other.name} does not match the cluster of "
+            f"{own.name}; restart {other.name} with the value that was used to create that cluster"
         )
 
 

@@ -289,8 +289,8 @@ class CatalogMachine:
         if arm not in CATALOG_COMMANDS or arm == "record_backup":
             return Error(
                 code=ErrorCode.MALFORMED,
-                message="the request was sent to group 0, which stores cluster metadata, but "
-                "contains no command that this group supports",
+                message="the request is not a supported command for changing the cluster's "
+                "metadata (group 0); check that the client and all nodes run the same version",
             )
         if arm in _USER_COMMANDS:
             return self._change_users(submission, index)

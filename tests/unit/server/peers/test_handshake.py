@@ -63,7 +63,7 @@ def test_wiped_initial_node_accepts_members_that_joined_later() -> None:
         ),
         (FRESH, hello(FRESH, initial_cluster_hash=b"x"), "different --initial-cluster values"),
         (FRESH, hello(MEMBER, initial_cluster_hash=b"x"), "different --initial-cluster values"),
-        (MEMBER, hello(FRESH, initial_cluster_hash=b"x"), "a different --initial-cluster than"),
+        (MEMBER, hello(FRESH, initial_cluster_hash=b"x"), "--initial-cluster value of n2 does not"),
         (MEMBER, hello(cluster_id=b"\xbb"), "belongs to cluster bb, but n1 belongs to aaaa"),
         (
             RECOVERED,
