@@ -226,7 +226,8 @@ class DeleteRange:
         end: The end of the range (exclusive). Defaults to the end of the key space.
         prefix: Select the keys with this prefix, instead of `start` and `end`.
         previous: Include the deleted items in the result.
-        everything: Delete all keys. An empty or missing range does so too, but with a warning.
+        everything: Confirm that all keys should be deleted. Without it, arguments that select all
+            keys, such as `prefix=""` or no bounds at all, cause a warning.
     """
 
     start: Bytes | None = None

@@ -396,9 +396,11 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield the connections on which to send the requests in the queue `route`. The caller
-        sends one batch of requests on each. Stop when the queue is empty or no connection is
-        usable.
+        """Yield a connection for each batch of the requests that are queued for one Raft group.
+
+        `route` holds the queued requests. The caller must send one batch after each yield. The same
+        connection may be yielded repeatedly. The iteration ends when no request is left or no
+        connection is usable.
         """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):
@@ -545,21 +547,24 @@ class Dispatcher:
         return True
 
     def _rejected_by_node(self, call: Request, link: Link, error: wire.Error) -> bool:
-        """Return whether to resend `call` after a node has rejected it with `error`.
+        """Handle a node's `error` that it cannot serve the Raft group of the request `call`. Return
+        whether to resend the request.
 
-        The error means that the node cannot serve the request's Raft group. If the error code is
-        UNCERTAIN, the node appended the write to its log and then lost the leadership, so the write
-        may still be applied. With any other code, nothing was appended.
+        A write that may have been applied is resent only if the cluster can detect the duplicate or
+        a duplicate is harmless. Otherwise the write fails.
         """
         if call.promise.done():
             return False
         call.rejection = error
+        # UNCERTAIN means that the node appended the write to its log and then lost the leadership,
+        # so the write may still be applied. With any other code, nothing was appended.
         if isinstance(call, CommandCall) and error.code == wire.UNCERTAIN:
             call.uncertain = True
             if not call.repeatable:
                 reason = f"no session, {link.address} lost the leadership"
                 self.pending.fail(call, response_lost(call, reason))
                 return False
+        # Do not resend while another attempt is in flight to a responsive node.
         return all(carrier.suspect for carrier in call.carriers)
 
     def _review_target(self, route: Route, has_overdue: bool, now: float) -> None:

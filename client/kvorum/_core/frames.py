@@ -26,9 +26,9 @@ def next_frame(
 
     The message is for the connection `link`. Return None if no request can be sent now.
 
-    `prepare` is called to encode each write that is not encoded yet. Instead of encoding the write,
-    it may complete the write's future, or queue a request to open a client session first. It may
-    also return False. The writes then stay in the queue, but reads are still sent.
+    `prepare` is called to encode each write that is not encoded yet. It returns False if the write
+    cannot be sent yet. That write and the writes behind it stay in the queue, but reads are still
+    sent.
     """
     allowance = min(route.share, FRAME_REQUESTS_MAX)
     if not route.trusted:
@@ -103,6 +103,8 @@ def _take_commands(
             waiting.popleft().queued = False
             continue
         if not call.encoded:
+            # Check the head of the queue again: `prepare` may have put a request to open a client
+            # session in front of the write, or completed the write's future.
             if not prepare(call, now) and waiting[0] is call:
                 break
             continue

@@ -212,8 +212,6 @@ class Namespace:
 class NamespacedTable(RoutingTable):
     """A table that maps keys to partitions, for a client that has a namespace (a key prefix). The
     table adds the prefix to each key before the lookup.
-
-    A namespace has no braces, so it changes the partition only of keys without a `{tag}`.
     """
 
     __slots__ = ("_namespace",)
@@ -223,4 +221,6 @@ class NamespacedTable(RoutingTable):
         self._namespace = namespace
 
     def group_of(self, key: bytes) -> int:
+        # If a key contains a hash tag such as {user1}, only the tag determines its partition. A
+        # namespace cannot contain braces, so such a key stays in the same partition.
         return super().group_of(self._namespace.key(key))

@@ -84,9 +84,9 @@ class PendingCalls:
     def expire(self, session: ClientSession) -> None:
         """Mark the client session `session` as expired.
 
-        Detach its pending writes that cannot have been applied, so that they are resent in a new
-        session. Leave the other writes unchanged; the cluster's response to each will report the
-        expiry.
+        Pending writes that were certainly not applied are removed from the session, so that they
+        can be resent in a new one. Writes that may have been applied stay in the expired session.
+        The cluster's response to each of those will report the expiry.
         """
         session.expired = True
         for call in self.calls:

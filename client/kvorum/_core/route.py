@@ -127,7 +127,8 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Discard the requests queued for this Raft group, and forget the node chosen for them.
+        """Discard the requests queued for this Raft group, and forget which node to send requests
+        to.
 
         The client session, which deduplicates retried commands, stays valid.
         """
@@ -140,8 +141,9 @@ class Route:
     def confirm(self, link: Link, now: float) -> None:
         """Record that the node on the connection `link` has served a request for this Raft group.
 
-        If this queue is load balanced, mark that node as healthy. Otherwise send further requests
-        to that node, unless another node is already known to serve them.
+        If requests are load balanced across the group's replicas, mark the node as healthy.
+        Otherwise make the node the destination of future requests, unless the client already has a
+        confirmed destination.
         """
         if self.is_spread:
             link.health.restore(now)

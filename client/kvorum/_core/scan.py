@@ -27,9 +27,11 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 class Paged(AsyncIterator[T]):
     """An async iterator over items that are fetched in pages.
 
-    The `pages` attribute yields whole pages; the blocking client uses it to fetch many items at a
-    time. The blocking client iterates over each page in the application's thread, not in the event
-    loop's thread.
+    The `pages` attribute yields whole pages. The blocking client uses that attribute to fetch many
+    items at a time.
+
+    A page must be safe to iterate outside the event loop's thread, because the blocking client
+    iterates over it in the application's thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
@@ -61,9 +63,11 @@ def items(
     *,
     first_pages: Sequence[ScanResult] = (),
 ) -> Paged[Item]:
-    """Iterate over up to `limit` items (0 for all) of a range query, in the query's order.
+    """Iterate over the items of the range query `query` from all Raft groups in `groups`, merged in
+    the query's order. Stop after `limit` items; 0 means no limit.
 
-    `first_pages` supplies each group's first page if the caller has already read them.
+    A caller that has already read the first page of results from each Raft group can pass those
+    pages in `first_pages`.
     """
     return Paged(_pages(read_page, groups, query, limit, first_pages))
 

@@ -62,13 +62,12 @@ class ClientSession:
     def usable(self, now: float) -> bool:
         """Return whether this client session is far enough from expiry to be used for new writes.
 
-        A retried write always keeps its original session.
-
-        The Raft group expires an idle session by the leader's clock. That clock can gain on the
-        client's clock, by at most one election timeout per iteration of the leader's main loop. As
-        a safety margin, the client uses only half of the idle timeout. It measures from the time at
-        which it sent the last write that got a response.
+        This check does not apply to a retried write, which always keeps its original session.
         """
+        # The Raft group measures idle time on the leader's clock, which can run ahead of the
+        # client's (by at most one election timeout per iteration of the leader's main loop). Use
+        # only half of the idle timeout as a safety margin. `used_at` is the time at which the
+        # client sent the last write that got a response.
         return not self.expired and now - self.used_at < self._idle / 2
 
     def has_capacity(self) -> bool:

@@ -65,10 +65,11 @@ class Reader:
         `WatchRegistry.take` moves events there. Each call also marks the event returned by the
         previous call as processed.
 
-        One other thread may call this while the event loop runs. An exception from a signal handler
-        cannot lose an event: Python runs handlers only after function calls, and this method makes
-        none.
+        This method may be called from outside the event loop's thread, but only by one thread at a
+        time.
         """
+        # Do not call any function here, not even popleft(). Python can run a signal handler after a
+        # call. If the handler raised KeyboardInterrupt, a removed event would never be returned.
         self.last_feed = None
         if not self.taken:
             return None

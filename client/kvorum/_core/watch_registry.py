@@ -174,9 +174,8 @@ class WatchRegistry:
         """Return the revision from which to resume a watch, for each Raft group.
 
         `reader` is the watch's event buffer. A new watch that starts at these revisions misses no
-        unprocessed event.
-
-        The last event delivered counts as processed only when the next one is requested.
+        event. The new watch repeats the most recently delivered event, unless the application has
+        already requested the next one.
         """
         self._apply_progress(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
@@ -307,11 +306,11 @@ class WatchRegistry:
                 self._move(stream)
 
     def stalled(self, since: float, now: float) -> None:
-        """Do nothing, because watches have no deadlines to extend after the event loop was blocked.
-
-        A blocked loop cannot make the client close a healthy connection either. The client always
-        sends a progress request to a silent node before it disconnects.
+        """Handle a period in which the client's event loop was blocked. This does nothing, because
+        watches have no deadlines to extend.
         """
+        # A node may seem silent after such a period. That does not close a healthy connection,
+        # because the client always sends a progress request to a silent node before disconnecting.
 
     def _deliver(self, feed: Feed, messages: Sequence[WatchEvent]) -> None:
         reader = feed.reader
@@ -346,8 +345,8 @@ class WatchRegistry:
     # --- Assigning feeds to streams ---
 
     def _wait(self, feed: Feed) -> None:
-        """Add `feed`, a watch's subscription to one group, to those that need a node to serve
-        them.
+        """Add `feed` to the list of subscriptions that are waiting to be assigned to a node. A feed
+        is one watch's subscription to one Raft group.
         """
         assert feed.carrier is None, "a feed that is carried does not wait"
         self._waiting.setdefault(feed.group, {})[feed] = None

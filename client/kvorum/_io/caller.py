@@ -123,10 +123,10 @@ class Caller:
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: Duration | None) -> int:
-        """Estimate the current time in milliseconds on the clock of the Raft group `group`. That
-        clock is the timestamp that the leader writes into log entries.
+        """Estimate the current time, in milliseconds, on the clock that the leader of the Raft
+        group `group` uses to timestamp log entries.
 
-        Query the leader if it has not reported the time recently.
+        Query the leader if it has not reported its time recently.
         """
         route, loop = self.dispatcher.route(group), self.connections.pump().loop
         while (log_time := route.log_time_at(loop.time())) is None:

@@ -143,7 +143,8 @@ class Connections:
         """End all requests and watches, then close the client's sessions in the cluster and its
         streams. Idempotent.
 
-        Cancelling this leaves only sessions open, and those expire.
+        If this call is cancelled, the requests, watches and streams are still closed. The sessions
+        may then stay open until the cluster expires them.
         """
         try:
             if self.background_calls:

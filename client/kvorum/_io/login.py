@@ -86,17 +86,20 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Start a login at `address` if necessary, and wait until a login at any node finishes.
+        """Wait until any of this client's concurrent login attempts finishes. If necessary, first
+        start an attempt at the node at `address`.
 
-        Concurrent connections share their logins. No login is started if one is already in flight
-        at `address`. None is started either if a login in flight at another node is expected to
-        return a token. In that case, wait only until the event loop time `wait_until`.
+        Return the result of `_log_in` for `address` if that attempt has finished. Otherwise return
+        None. Raise `StreamBroken` if that attempt failed, or if any node rejected the password.
 
-        Return the result of the login at `address` if it has finished, otherwise None. Raise
-        StreamBroken if that login failed, or if any node rejected the password.
+        `wait_until` is an event loop time. It limits the wait if only attempts at other nodes are
+        in flight.
         """
         logins = self._logins_in_flight()
         wait_seconds = wait_until - asyncio.get_running_loop().time()
+        # Concurrent connections share their logins, because a token from one node is valid at all
+        # nodes. Until `wait_until`, rely on a login in flight at another node. Do not rely on it if
+        # no token is expected, for example because auth is disabled.
         if address not in logins and (not logins or wait_seconds <= 0 or not self._expects_token):
             logins[address] = asyncio.ensure_future(self._log_in(address, dial))
             logins[address].add_done_callback(_retrieve)  # the waiter may have been cancelled
@@ -126,9 +129,13 @@ class Login:
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
         """Log in at the node at `address`. If the node issues a login token, store the token and
-        return None. Otherwise return the string to send in place of a token.
+        return None.
 
-        That string either states only the user name (see `claim_of`) or is empty.
+        If no token is issued, return the string that the client should send as its credentials
+        instead:
+
+        - the encoded user name, if the client has no password or the cluster has auth disabled;
+        - an empty string, if the node's release is too old to support logins.
         """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):
@@ -221,15 +228,15 @@ class LoggedIn:
     async def read(self) -> bytes | None:
         """Return the next frame, or None at the end of the stream. Raise `StreamBroken` if the
         stream has failed.
-
-        If the node rejected the login token and a new login is possible, the error has no gRPC
-        status, so that the client reconnects.
         """
         try:
             return await self.wrapped.read()
         except StreamBroken as broken:
             is_about_token = broken.status == UNAUTHENTICATED and not _is_about_password(broken)
             if is_about_token and self._discard_token():
+                # The node rejected the token, but a new login is possible. Drop the UNAUTHENTICATED
+                # status, which could fail the pending requests. Without it, the client just
+                # reconnects and logs in again.
                 raise StreamBroken(str(broken)) from None
             raise
 

@@ -178,10 +178,11 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
 
 
 def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
-    """Return a coroutine function that runs the callback `function` in the application's thread.
+    """Wrap the callback `function` so that it runs in the application thread that called the
+    blocking `Client`.
 
-    That thread is the one that called the blocking `Client`. Because of this wrapper, every SDK
-    method that accepts a callback must await the callback's result if it is awaitable.
+    The wrapper is a coroutine function, even if `function` is not. An SDK method that accepts a
+    callback may receive this wrapper, so the method must be written to await an awaitable result.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -310,8 +311,10 @@ class LoopThread:
         return LoopCall(self, work, undo)
 
     def wait(self, call: LoopCall[Any]) -> None:
-        """Run a blocking client call's coroutine in this event loop, unless it has already started.
-        Block the current thread until the coroutine finishes or the loop stops.
+        """Block the current thread until the coroutine of `call` finishes or the event loop stops.
+
+        The coroutine runs in the event loop's background thread. This method starts the coroutine
+        if it has not been started yet.
         """
         self._check()
         self._wait(call)

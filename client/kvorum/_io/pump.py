@@ -100,8 +100,10 @@ class Core(Protocol[Frame_contra]):
         ...
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of this client's credentials. If no connection to any node is
-        open, fail the pending requests or watches.
+        """Handle a node's rejection of this client's credentials.
+
+        Do nothing if a connection to another node is open. Otherwise fail every pending operation
+        that this object manages with `Unauthenticated`.
         """
         ...
 

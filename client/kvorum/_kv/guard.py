@@ -16,14 +16,15 @@ from kvorum._io.loop_thread import is_for_thread
 class Loss(asyncio.Event):
     """An event that is set when a lock or lease is lost.
 
-    `is_set` also calls `reason`, which returns None until the lease has expired, and
-    may run in any thread. This detects a loss while the event loop is blocked or just after the
-    process was paused, when no timer has set the event yet.
+    `is_set` reports an expired lease even before a timer has set the event, for example while the
+    event loop is blocked or just after the process was paused. `is_set` may be called from any
+    thread.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.reason: Callable[[], str | None] = lambda: None
+        """A thread-safe function that returns why the lease is lost, or None while it is held."""
 
     def is_set(self) -> bool:
         return super().is_set() or self.reason() is not None

@@ -140,7 +140,7 @@ class KeyValue:
             The result of each write, by key.
 
         Raises:
-            UnknownOutcome: A partition was unavailable, and other values were stored.
+            UnknownOutcome: Some values were stored, but a partition was unavailable for the rest.
 
         Example::
 
@@ -206,11 +206,12 @@ class KeyValue:
             prefix: Select the keys with this prefix, instead of `start` and `end`.
             previous: Include the deleted items in the result.
             atomic: Delete the whole range in a single step, or fail.
-            everything: Delete all keys. An empty or missing range does so too, but with a warning.
+            everything: Confirm that all keys should be deleted. Without it, arguments that select
+                all keys, such as `prefix=""` or no bounds at all, cause a warning.
             timeout: The deadline for each step, in seconds.
 
         Returns:
-            The number of deleted keys. The revision is 0 if the range spans partitions.
+            A result with the `deleted` count and a `revision` (0 if the range spans partitions).
 
         Raises:
             RangeTooLarge: `atomic` is set and the range has too many keys for one step.
@@ -384,13 +385,13 @@ class KeyValue:
     ) -> TxnResult:
         """Evaluate conditions and run one of two lists of operations, in one atomic step.
 
-        All keys must be in one partition; give them a common `{tag}`. Use `transaction` for keys in
-        several partitions or for more than 128 entries in one list. If an operation fails, its
-        error is raised and no operation is applied.
+        All keys must be in one partition; give them a common `{tag}`. Each of `when`, `then` and
+        `otherwise` can have 128 elements. Use `transaction` for more, or for keys in several
+        partitions. If an operation fails, its error is raised and no operation is applied.
 
         The results share a limit of 1 MiB and 1000 items. A `Scan` that reaches it sets `more`. A
-        `Get` that exceeds it raises `LimitExceeded`; below feature level 5 the client reads that
-        value from the history instead.
+        `Get` that exceeds it raises `LimitExceeded`. In a cluster whose feature level (format
+        version) is below 5, that `Get` succeeds: the client fetches the value in an extra request.
 
         Args:
             when: The conditions; see `value`, `version`, `create_revision` and `mod_revision`.
@@ -626,14 +627,15 @@ class KeyValue:
         """Count the keys in a range. Without arguments, count all keys.
 
         Each partition counts at its own revision. Counting costs a node about 3 µs per key,
-        interleaved with other work. After the first request, the count of all keys is free.
+        interleaved with other work. Once a node has counted all keys of a partition, it keeps that
+        total up to date and does not need to count them again.
 
         Args:
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
-                allows any lag. By default the read is linearizable.
+            max_staleness: Accept a result that is up to this many seconds old, from any replica.
+                The special value 0 means no age limit. By default the read is linearizable.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
@@ -674,15 +676,16 @@ class KeyValue:
     ) -> Watch:
         """Watch a key or a range for changes. Without arguments, watch all keys.
 
-        The watch delivers each change once, in order. By default it starts after all writes that
-        were acknowledged before it is entered or first read.
+        The watch delivers each change once, in order. It starts when you enter `async with` or
+        first read from it. By default it skips the writes that were acknowledged before then.
 
         Args:
             key: A single key to watch, instead of a range.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            from_revision: Start at this revision, or resume from an earlier `Watch.places`.
+            from_revision: The revision to start at. To resume an earlier watch, pass its saved
+                position, the `Watch.places` property.
             previous: Include the previous item in each event, unless it is compacted.
             only: Deliver only `"put"` or only `"delete"` events.
             timeout: The deadline for starting the watch, in seconds. It does not limit the wait for

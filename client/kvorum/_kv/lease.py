@@ -103,8 +103,9 @@ class Lease:
     async def revoke(self) -> None:
         """Revoke the lease now and delete its keys. Idempotent.
 
-        If a transaction or a backup has locked a key, wait for its deletion for up to the client's
-        `timeout`.
+        A key that a transaction or a backup has locked is deleted later. This method waits for such
+        keys to be deleted. After the client's `timeout`, it returns without an error, and the
+        cluster deletes the remaining keys in the background.
 
         Example::
 
@@ -210,8 +211,11 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Grant `lease` in the partition `group`, unless it already exists there. Only `Lease` objects
-    are granted on demand; do nothing if `lease` is an integer id or None.
+    """Create the lease `lease` in the partition `group`, unless it already exists there.
+
+    A `Lease` object is created in each partition only when a key there first needs it. Do nothing
+    if `lease` is None or an integer id, because the application itself grants leases that it passes
+    by id.
     """
     original = asynchronous(lease)
     if isinstance(original, Lease):

@@ -66,9 +66,11 @@ class LeaseMethods(KeyValue):
     async def keep_alive(self, lease: int, *, timeout: Duration | None = None) -> float:
         """Renew a lease once.
 
-        If the lease has ended in one partition, it is revoked in the others. Ids of `2**53` and
-        above are exempt: `lease` and the locks use them, and grant them only in the partitions that
-        need them.
+        A lease from `grant_lease` has a copy in every partition. If one copy has expired or was
+        revoked, this method revokes the other copies.
+
+        This check is skipped for ids of `2**53` and above. The SDK uses those ids for `Lease`
+        objects and locks, whose leases exist in only some partitions.
 
         Args:
             lease: The id of the lease.

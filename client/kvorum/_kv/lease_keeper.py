@@ -83,7 +83,8 @@ class LeaseKeeper:
         """Start renewing the lease with the id `lease` in `group`, and return its renewal state.
         `since` is the time, from `self.now()`, at which the request to grant the lease was sent.
 
-        If the lease is lost, `ended` is called with the reason before the cluster can expire it.
+        If the lease is lost, `ended` is called with a message that explains why. If renewals fail,
+        that call happens before the lease can expire in the cluster.
         """
 
         def report(reason: str) -> None:
@@ -111,8 +112,11 @@ class LeaseKeeper:
     def drop(
         self, kept_leases: Iterable[KeptAliveLease]
     ) -> "dict[asyncio.Future[LeaseRevokeResult], int]":
-        """Stop renewing `kept_leases` and send requests to revoke them. Return the future and the
-        Raft group of each request, without waiting for the responses.
+        """Stop renewing the leases in `kept_leases`, and send requests to revoke them. Do not wait
+        for the responses.
+
+        Return a dict that maps the future of each request to the Raft group that the request was
+        sent to.
         """
         kept = [kept_lease for kept_lease in kept_leases if self._renewals.drop(kept_lease)]
         return {
@@ -127,10 +131,11 @@ class LeaseKeeper:
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> list[int]:
         """Stop renewing the leases in `kept_leases`, and revoke them. Wait until the revocation
-        requests finish or the leases have expired. Return the Raft groups that reported keys
-        that they have yet to delete.
+        requests finish or the leases have expired. Cancelling the wait does not cancel the
+        revocations.
 
-        Cancelling the wait does not cancel the revocations.
+        A Raft group may confirm a revocation before it has deleted all keys attached to the lease.
+        Return the groups that did so.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
         if not (revoking := self.drop(kept_leases)):

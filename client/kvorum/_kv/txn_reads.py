@@ -52,13 +52,13 @@ async def complete_reads(
     deadline: float,
     bytes_max: int | None = None,
 ) -> None:
-    """Fetch the rest of each get or count that the node truncated in the txn result `response`, and
-    update `response` with the complete results.
+    """Complete the read results that a node truncated in `response`, the response to a txn.
 
-    A count that cannot be completed keeps its `next_key`.
+    This applies to operations that get one key or count the keys in a range. If a count cannot be
+    completed, its result stays marked as truncated and no error is raised.
 
     Args:
-        caller: The caller that sent `txn`.
+        caller: The object that sends the client's requests.
         route: The route to the partition that applied `txn`.
         txn: The request.
         response: The response to `txn`; it is modified in place.
@@ -163,13 +163,14 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 
 
 def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
-    """Return the revision at which a repeat of the txn operation `read` sees the same data.
+    """Return the revision that holds the data that the operation `read` saw inside a txn. The
+    client uses that revision to fetch a truncated result again.
 
-    `position` is the index of `read` in the txn. `writes` are the changes that the txn made, and
-    `last` is the revision that all of them share.
+    `position` is the index of `read` in the txn. `writes` are the changes that the txn made. `last`
+    is the revision in the txn's response.
 
-    Return 0 if the txn changed the range both before and after the read, because no revision shows
-    that intermediate state. With two nested txns, this can happen even to a single key.
+    Return 0 if the txn changed the keys of `read` both before and after reading them, because no
+    revision holds that intermediate state.
     """
     if not writes:
         return last
@@ -180,6 +181,7 @@ def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], la
     ]
     if all(other < position for other in positions):
         return last
+    # Even a single key can be written before and after the read, by two nested txns.
     return last - 1 if all(other > position for other in positions) else 0
 
 

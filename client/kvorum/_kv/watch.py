@@ -228,7 +228,8 @@ class Watch:
         """Wait at most `timeout` seconds for this watch to have events, and return whether it has
         any. Raise `ClientClosed` if the watch is closed.
 
-        Up to `count` events become ready, and `_read` returns them one at a time.
+        This call moves up to `count` events into a buffer. The caller then gets them from that
+        buffer with `_read`.
         """
         try:
             async with asyncio.timeout(None if timeout is None else as_seconds(timeout)):
@@ -253,7 +254,8 @@ class Watch:
         """Wait until this watch has events, and return True. Return False if the watch is closed,
         and raise its error if it has failed.
 
-        Up to `count` events become ready, and `_read` returns them one at a time.
+        This call moves up to `count` events into a buffer. The caller then gets them from that
+        buffer with `_read`.
         """
         reader, pump = await self._begin()
         watches = self._connections.watches

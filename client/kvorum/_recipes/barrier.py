@@ -210,9 +210,9 @@ class DoubleBarrier:
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
         """Let the clients whose keys are listed in `parties` pass this barrier.
 
-        One txn sets each key to a non-empty value: the fencing token of `contender`, which is this
-        client's entry at the barrier. No other client makes this write, so it is retried until it
-        gets a response. The write is idempotent.
+        Each waiting client watches its own key, and passes when the value is no longer empty. This
+        method sets all of these keys in one txn. The value is the fencing token of `contender`,
+        this client's entry at the barrier.
         """
         batch = CommandBatch()
         txn = batch.submissions.add().txn
@@ -228,6 +228,8 @@ class DoubleBarrier:
             except UnknownOutcome as error:
                 raise Unavailable(str(error)) from error
 
+        # The other clients would wait forever without this write, so retry it for as long as this
+        # client's lease is valid. The write is idempotent.
         await while_held(contender, write)
 
     async def __aexit__(

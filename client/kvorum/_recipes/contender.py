@@ -28,11 +28,7 @@ TOKEN_DIGITS = 16
 
 
 class Contender:
-    """A client's entry in a wait queue: a key with its own lease, and a fencing token.
-
-    `seen` holds the ranges that were read when the key was created. `ended` resolves to the reason
-    if the lease is lost, but never after it was released.
-    """
+    """A client's entry in a wait queue: a key with its own lease, and a fencing token."""
 
     __slots__ = ("_leases", "ended", "kept_lease", "key", "seen", "token")
 
@@ -48,8 +44,10 @@ class Contender:
         self.key = RecipeKey(written.key)
         self.token = written.revision
         self.seen = seen
+        """The results of the `reads` that were passed to `contend`, such as the older entries."""
         self.kept_lease = kept_lease
         self.ended = ended
+        """A future that gets the reason if the lease is lost. A released lease is never lost."""
 
     @property
     def is_held(self) -> bool:
@@ -94,9 +92,12 @@ async def contend(
 ) -> Contender:
     """Join the wait queue of a lock or similar object, and return this client's queue entry.
 
-    One txn reads the key ranges in `reads`, grants a lease, and creates a key with that lease under
-    `prefix`. Raise `Unavailable` if the cluster is unreachable. After a failure, the lease is
-    revoked or expires, so the key does not remain.
+    The entry is a new key under `prefix`, attached to a new lease. The txn that creates the key
+    first reads the key ranges in `reads`, for example to find the clients that are already waiting.
+    The results are in the `seen` attribute of the returned entry.
+
+    Raise `Unavailable` if the cluster is unreachable. After a failure, the lease is revoked or
+    expires, so the key does not remain.
     """
     caller = leases.caller
     table = await caller.table("txn", None)

@@ -70,7 +70,8 @@ class Counter:
         Raises:
             OutOfBounds: The sum would exceed the counter's bounds. Nothing is added.
             NotAnInteger: The key's value is not a decimal integer.
-            Locked: The lock of a pessimistic counter was held until the deadline.
+            Locked: The counter was created with `mode="pessimistic"`, which acquires a lock for
+                each addition, and other clients held that lock until the deadline.
 
         Example::
 

@@ -71,8 +71,11 @@ class FencedResource:
 
     @contextmanager
     def access(self, token: int) -> Iterator[None]:
-        """Get exclusive access to the protected resource for a `with` block. In a coroutine, the
-        block must not await.
+        """Check a fencing token, and run a `with` block with exclusive access to the resource that
+        this `FencedResource` guards, such as a file.
+
+        Other threads that call `access` on this object wait until the block ends. In a coroutine,
+        the block must not await.
 
         Args:
             token: The caller's fencing token.

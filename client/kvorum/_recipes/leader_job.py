@@ -76,7 +76,9 @@ def _ungrouped(error: BaseException) -> list[BaseException]:
 
 def interrupt_behind(error: BaseException) -> BaseException | None:
     """Return the `KeyboardInterrupt` or `SystemExit` in the `__context__` chain of `error`, or None
-    if there is none. Only errors that report a cluster outage or a lost lease are searched.
+    if there is none.
+
+    Always return None if `error` itself reports neither a cluster outage nor a lost lease.
     """
     context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):

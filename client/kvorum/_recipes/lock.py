@@ -220,12 +220,13 @@ class Lock:
             self._guard.lose(reason)
 
     async def _take(self, begin: Begin | None) -> bool:
-        """Acquire the lock, and return whether that succeeded. Tasks that share this `Lock` object
-        first queue on an in-process lock, so only one of them at a time requests the lock from the
-        cluster.
+        """Acquire the lock, and return whether that succeeded.
 
-        `begin` is called before waiting for others. If it is None, the method does not wait.
+        `begin` is a callback that starts the caller's timeout. It is called when this method has to
+        wait for another task or client. Pass None to return False instead of waiting.
         """
+        # Tasks that share this `Lock` object first queue on an in-process lock, so only one of them
+        # at a time requests the lock from the cluster.
         if self._local_lock.locked() or self._queued:
             if begin is None:
                 return False
@@ -288,8 +289,9 @@ class Lock:
     def _own(self) -> Hold:
         """Return the record of the current task's or thread's acquisition of this lock.
 
-        If only other tasks or threads hold the lock, return the record of the most recent
-        acquisition.
+        If there is no such record, return the most recent acquisition through this `Lock` object.
+        This lets one task release a lock that another task acquired. Raise `InvalidRequest` if the
+        lock is not held.
         """
         self._taken()
         owner = current_owner()

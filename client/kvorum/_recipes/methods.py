@@ -139,13 +139,14 @@ class RecipeMethods(KeyValue):
         configuration.
 
         Args:
-            first: The same as `start`. Without `end` it causes a warning, because it is easily
-                mistaken for `key`.
+            first: The positional form of `start`, as in `view("a", "m")`. `view("a")` causes a
+                warning, because it looks like a single key but copies all keys from "a" on.
             key: A single key to copy, instead of a range.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
-            timeout: The deadline for each page and for `View.wait_for`, in seconds.
+            timeout: The deadline in seconds for each request that loads keys into the view. It is
+                also the default timeout of `View.wait_for`.
 
         Returns:
             A `View` to enter with `async with`.

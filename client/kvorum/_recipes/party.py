@@ -98,8 +98,8 @@ class Presence:
         )
 
     async def _rejoin(self) -> None:
-        """Register this client in its `Party` (a group of live clients) again whenever its lease is
-        lost. Retry indefinitely.
+        """Rejoin the `Party` (a group of live clients) whenever this client's membership lease is
+        lost. Retry until the client is closed.
         """
         while True:
             await asyncio.wait([self._taken().ended])

@@ -408,9 +408,6 @@ class Queue:
         No other consumer then receives the job. `contender` is this client's entry in the list of
         waiting consumers. Return None if the job is finished or already claimed, or if that entry
         was deleted.
-
-        The txn marks the job as claimed before it deletes the entry. Otherwise another consumer's
-        watch would briefly show an unclaimed job without this consumer waiting for it.
         """
         keys, lease = self._keys, contender.kept_lease.lease
         answer = await self._client.txn(
@@ -420,6 +417,8 @@ class Queue:
                 Field("lease", contender.key) == lease,
             ],
             then=[
+                # Other consumers receive these changes as separate watch events, in this order. If
+                # the Delete came first, the next consumer would try to claim the same job.
                 Put(keys.held + job, b"", lease=lease),
                 Delete(contender.key),
                 Increment(keys.deliveries + job),

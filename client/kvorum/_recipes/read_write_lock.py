@@ -19,8 +19,10 @@ class ReadWriteLock:
     """A distributed lock for many readers or one writer.
 
     Created by `AsyncClient.read_write_lock`; do not construct it directly. Tasks can share it,
-    because `read` and `write` return a new `Lock` each time. A task that holds one of these locks
-    and requests another deadlocks if either request, or one between them, is for writing.
+    because `read` and `write` return a new `Lock` each time.
+
+    Do not request a second lock while holding one. The task deadlocks if either lock is a write
+    lock. With two read locks, it deadlocks if a writer has started to wait in the meantime.
 
     Example::
 

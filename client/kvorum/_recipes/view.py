@@ -187,7 +187,7 @@ class View(Mapping[bytes, Item]):
     async def wait_for(
         self, revision: int | None = None, *, timeout: Duration | None = None
     ) -> None:
-        """Wait until the view includes all changes up to a revision.
+        """Wait until this view (a local copy of keys) includes all changes up to a revision.
 
         Args:
             revision: The revision, such as that of a write. By default, wait for all writes that
@@ -197,7 +197,7 @@ class View(Mapping[bytes, Item]):
         Raises:
             DeadlineExceeded: The view did not reach the revision in time.
             InvalidRequest: `revision` is given and the view spans partitions.
-            ClientClosed: The view was left before it reached the revision.
+            ClientClosed: The view's `async with` block ended before the revision was reached.
 
         Example::
 
@@ -290,8 +290,8 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
 
     Created by the methods of `Client` and its objects; do not construct it directly.
 
-    The view can change while a thread reads it. `items()`, `values()` and `dict(view)` return
-    consistent snapshots, and so does `view[key]` for the keys from one `keys()` call.
+    The view can change while a thread reads it. `keys()`, `items()`, `values()` and `dict(view)`
+    each return a consistent snapshot.
     """
 
     revision = attribute(View.revision)
@@ -313,7 +313,8 @@ class BlockingView(BlockingContext[View], Mapping[bytes, Item]):
         """Return a snapshot of the keys in this view.
 
         Returns:
-            Keys that carry their items, so that `dict(view)` is consistent.
+            The keys, as instances of a `bytes` subclass that also stores the key's item. For such a
+            key, `view[key]` returns the item from the snapshot, even if the view has changed since.
 
         Example::
 

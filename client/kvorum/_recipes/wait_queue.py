@@ -47,8 +47,10 @@ class WaitQueue:
     ) -> Contender | None:
         """Join this wait queue, and wait until this client holds the lock or a semaphore permit.
 
-        Return this client's entry in the queue. If the client has to wait, call the callback
-        `begin` first. If `begin` is None, leave the queue and return None instead of waiting.
+        Return this client's entry in the queue.
+
+        `begin` is a callback that starts the caller's timeout. It is called when the client has to
+        wait. Pass None to leave the queue and return None instead of waiting.
 
         If the client loses its lease while waiting, it rejoins at the end of the queue. Raise
         `Unavailable` if the cluster is unreachable. After a failure, the client's key does not
@@ -88,7 +90,8 @@ class WaitQueue:
         """Return the keys of the clients that are directly ahead of this client in the wait queue
         of a lock or semaphore. The keys are extracted from `pages`, a list of range read results.
 
-        Raise `LimitExceeded` if the nodes' page size is too small to return enough of them.
+        Raise `LimitExceeded` if a node truncated the results to fewer keys than the semaphore has
+        permits. The client then cannot tell whether a permit is free.
         """
         ahead = [item.key for page in pages for item in page.items]
         if len(ahead) < self._capacity and any(page.next_key for page in pages):

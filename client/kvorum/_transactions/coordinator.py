@@ -42,12 +42,12 @@ Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
 """The responses by group. A missing group has not responded, and may still apply its message."""
 
 
+# In a cluster below feature level 5, the leader can reject a prepare request without checking
+# whether it is a retry of one that succeeded.
 class MaybePrepared(Locked):
-    """A `Locked` error for a prepare request of a two-phase commit that was sent more than once.
+    """A `Locked` error in response to a retried prepare request of a two-phase commit.
 
-    An earlier attempt may have succeeded, so the transaction may hold locks despite this error. In
-    a cluster below feature level 5, the leader can reject a prepare request without checking
-    whether it is a retry of one that succeeded.
+    An earlier attempt may have succeeded, so the transaction may hold locks despite this error.
     """
 
 
@@ -73,10 +73,11 @@ def identity_of(text: str) -> TransactionId:
 def primary_of(parts: Mapping[int, TransactionPart]) -> int:
     """Choose a transaction's primary group: the Raft group that records its commit or abort.
 
-    `parts` has the transaction's reads and writes by group. The primary is one of the groups with
-    writes, because the primary can apply its writes without locking them first. Among those, the
-    group with the most reads is chosen, because the primary validates its reads last.
+    `parts` has the transaction's reads and writes by group. Among the groups with writes, return
+    the one with the most reads.
     """
+    # The primary validates its reads and applies its writes in one step, after the other groups
+    # have prepared. It therefore locks no keys, so this choice saves locks.
     written = [group for group, part in parts.items() if part.writes]
     assert written, "a commit requires a write"
     return max(written, key=lambda group: len(parts[group].reads) + len(parts[group].scans))
@@ -198,17 +199,20 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the primary group's report of this transaction's outcome.
+        """Handle the response to a query for this transaction's outcome. The client sends that
+        query if its commit request got no response.
 
-        The client requests this report if its commit request got no response. If `response` is
-        COMMITTED, finish the commit. After any other outcome, query once more. Raise an error if
-        the second report is not COMMITTED either, or if `response` is an error.
+        If `response` is COMMITTED, finish the commit. Any other outcome must be confirmed by a
+        second query. Raise `TransactionAborted` if the second query confirms an abort. Raise
+        `UnknownOutcome` if the outcome cannot be determined.
         """
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:
             self.phase = Phase.OVER
         elif self.phase is Phase.SETTLE:
+            # The primary group knows of no commit, but its record of a commit may have expired,
+            # for example while this machine was suspended. The second query checks for that.
             self.phase = Phase.CONFIRM
         elif response == ABORTED:
             self.phase = Phase.OVER

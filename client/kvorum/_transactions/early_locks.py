@@ -52,10 +52,12 @@ async def early_locks(
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
     """Return a request that locks the keys that a transaction has read in one Raft group.
 
-    `part` has the transaction's reads and writes in that group. The request succeeds even if the
-    values have changed since they were read. It still checks that each key or range that was read
-    has the same number of existing keys.
+    `part` has the transaction's reads and writes in that group; the writes are ignored. The request
+    succeeds even if values have changed since the transaction read them. It fails if the number of
+    keys in a range has changed since then. A single key counts as a range.
     """
+    # A node validates a range by its revision and by its number of keys. The maximum revision
+    # disables the first check, but the second check always runs.
     unvalidated = TransactionPart()
     for read in part.reads:
         unvalidated.scans.add(
