@@ -43,7 +43,7 @@ async def test_jobs_are_delivered_in_fifo_order(kv: AsyncClient) -> None:
     assert await queue.size() == 0
     with pytest.raises(DeadlineExceeded, match=r"no job arrived in 'ordered' for 0\.1 s"):
         await queue.take(timeout=0.1).__aenter__()
-    with pytest.raises(InvalidRequest, match="holds no job from the queue"):
+    with pytest.raises(InvalidRequest, match="before or after its 'async with' block"):
         assert queue.take().value
 
 

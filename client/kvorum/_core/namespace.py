@@ -38,7 +38,7 @@ class Namespace:
             )
         if encoded.startswith(SEPARATOR) or encoded.endswith(SEPARATOR):
             raise InvalidRequest(
-                f"the namespace {name!r} begins or ends with a slash; leave it out"
+                f"the namespace {name!r} begins or ends with a slash; remove the slash"
             )
         if any(byte in encoded for byte in (b"\x00", b"{", b"}")):
             raise InvalidRequest(

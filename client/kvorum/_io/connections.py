@@ -134,7 +134,7 @@ class Connections:
         addresses = self._dispatcher.addresses()
         if not addresses:
             raise Unavailable(
-                "no endpoint is known, so the client has no node to connect to: "
+                "the client has no node to connect to, because no endpoint resolved to an address: "
                 f"{self._dispatcher.describe()}"
             )
         return addresses

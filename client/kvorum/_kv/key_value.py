@@ -232,7 +232,8 @@ class KeyValue:
         if atomic and is_spread:
             raise SeveralPartitions(
                 "the range spans several partitions, so it cannot be deleted atomically: give "
-                "its keys a common hash tag such as {tag}"
+                "its keys a common hash tag (keys with the same text in braces, such as {a}/1 and "
+                "{a}/2, share a partition), or omit atomic=True"
             )
         deleted, revision = 0, 0
         items: list[Item] = []
@@ -596,8 +597,10 @@ class KeyValue:
             groups = table.groups_of_range(key, range_end)
             if revision and len(groups) > 1:
                 raise SeveralPartitions(
-                    "the range spans several partitions, whose revisions differ: give its keys a "
-                    "common hash tag such as {tag}, or leave out the revision"
+                    "the range spans several partitions, whose revisions differ, so it cannot be "
+                    "read at one revision: omit the revision argument, or give its keys a common "
+                    "hash tag (keys with the same text in braces, such as {a}/1 and {a}/2, share a "
+                    "partition)"
                 )
 
             def start(group: int, page: Query) -> Pending[ScanResult]:

@@ -57,8 +57,8 @@ class LeaseMethods(KeyValue):
         # Undo the grant, or it would revive a lease of the same id that some partitions have ended.
         if granted and not await request.revoke(lease, granted):
             raise partly_applied(
-                f"the grant is incomplete: lease {lease} must be granted in every partition, but "
-                "was granted in only some of the partitions",
+                f"could not grant lease {lease} (do not use it; grant a new lease with another "
+                "id): only some of the partitions granted it",
                 error,
             ) from error
         raise error

@@ -83,10 +83,10 @@ async def complete_reads(
             (counts if read.range_end else gets).append(_Read(query, result))
         elif not read.range_end:
             raise UnknownOutcome(
-                f"txn was applied at revision {response.revision}, so do not retry it; its "
-                "results were too large for one response, and the value that it read from "
-                f"{read.key!r} cannot be fetched afterwards because the txn changed that key both "
-                "before and after the read"
+                f"txn was applied at revision {response.revision}, so do not retry it, but the "
+                f"result of its get of {read.key!r} is lost: the value did not fit into the "
+                "response, and cannot be fetched afterwards because it existed only between two "
+                "writes of this txn"
             )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):
@@ -100,8 +100,10 @@ async def complete_reads(
             raise
         # Every other error class guarantees that nothing was written.
         raise UnknownOutcome(
-            f"txn was applied at revision {response.revision}, but its results are incomplete "
-            f"({error}); do not retry it, read the keys at revision {response.revision - 1} instead"
+            f"txn was applied at revision {response.revision}, so do not retry it, but some of the "
+            f"values that it read could not be fetched ({error}); to get them, read those keys at "
+            f"revision {response.revision - 1} (before the txn's writes) or {response.revision} "
+            "(after them)"
         ) from error
     for count in counts:
         with suppress(KvorumError):  # the result still reports that it is truncated

@@ -146,8 +146,8 @@ class Watch:
         assert self._pump is not None, "a started watch has a pump"
         if self._pump.loop.is_closed():
             raise WrongLoop(
-                "the event loop of this watch is closed; to continue from the same position, start "
-                "a new watch with from_revision=watch.places"
+                "the event loop of this watch is closed; to continue, start a new watch and pass "
+                "this watch's 'places' attribute (its saved position) as from_revision"
             )
         return self._reader, self._pump
 

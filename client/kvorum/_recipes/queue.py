@@ -146,8 +146,8 @@ class Job:
     def _present(self) -> Taken:
         if self._taken is None:
             raise InvalidRequest(
-                "this Job object holds no job from the queue; use the object inside its 'async "
-                "with' block"
+                "this Job was used before or after its 'async with' block; use it only inside "
+                "'async with queue.take() as job'"
             )
         return self._taken
 

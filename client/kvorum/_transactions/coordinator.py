@@ -217,8 +217,8 @@ class Coordinator:
         elif response == ABORTED:
             self.phase = Phase.OVER
             raise TransactionAborted(
-                "the commit decision did not reach the transaction's primary partition; "
-                "nothing was written"
+                "the transaction was aborted because its commit request was lost or arrived too "
+                "late; nothing was written, so it is safe to retry"
             )
         else:
             raise self.late()
