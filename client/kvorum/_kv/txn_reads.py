@@ -164,27 +164,29 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
             yield _Write(position, deleted.key, result.delete_range.next_key or deleted.range_end)
 
 
-def _revision_seen(read: wire.Range, position: int, writes: Sequence[_Write], last: int) -> int:
+def _revision_seen(
+    read: wire.Range, position: int, writes: Sequence[_Write], txn_revision: int
+) -> int:
     """Return the revision that holds the data that the operation `read` saw inside a txn. The
     client uses that revision to fetch a truncated result again.
 
-    `position` is the index of `read` in the txn. `writes` are the changes that the txn made. `last`
-    is the revision in the txn's response.
+    `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
+    `txn_revision` is the revision in the txn's response.
 
     Return 0 if the txn changed the keys of `read` both before and after reading them, because no
     revision holds that intermediate state.
     """
     if not writes:
-        return last
+        return txn_revision
     positions = [
         write.position
         for write in writes
         if _starts_before_end(write.key, read) and _starts_before_end(read.key, write)
     ]
     if all(other < position for other in positions):
-        return last
+        return txn_revision
     # Even a single key can be written before and after the read, by two nested txns.
-    return last - 1 if all(other > position for other in positions) else 0
+    return txn_revision - 1 if all(other > position for other in positions) else 0
 
 
 def _starts_before_end(key: bytes, span: wire.Range | _Write) -> bool:
