@@ -404,9 +404,9 @@ class Membership:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user, authenticated by a certificate or a password.
+    """A user account, authenticated by a certificate or a password.
 
-    Part of `Accounts`; users do not construct it.
+    Returned as part of `Accounts`; do not construct it directly.
     """
 
     name: str
@@ -483,15 +483,15 @@ class Accounts:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The user that a client acts as, with the permissions of all its roles.
+    """The user account that a client is authenticated as, with the permissions of all its roles.
 
-    If auth is disabled, this is the user that the client will be once auth is enabled. Returned by
-    `AsyncClient.whoami`; users do not construct it.
+    If auth is disabled, this describes the account that the client's credentials belong to.
+    Returned by `AsyncClient.whoami`; do not construct it directly.
 
     Attributes:
         user: The name of the user; empty if the credentials identify no user.
-        method: `"certificate"`, `"password"`, or `"token"` for a rescue token; empty if there is no
-            user.
+        method: `"certificate"`, `"password"` or `"token"`; empty if there is no user. `"token"`
+            means an emergency access token created with `kvorum-server token`.
     """
 
     auth_enabled: bool

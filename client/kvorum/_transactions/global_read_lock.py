@@ -89,7 +89,8 @@ async def lock(
     `messages` maps each group to its request. If another transaction holds a conflicting lock in a
     group, retry in that group for a short time.
 
-    The other groups keep their locks for `hold_seconds`; retries use less than half of that.
+    `hold_seconds` is how long a granted lock lasts. No retry starts after about 40% of that time,
+    so that the locks that were granted first do not expire in the meantime.
     """
     loop = asyncio.get_running_loop()
     give_up_at = loop.time() + 0.4 * hold_seconds

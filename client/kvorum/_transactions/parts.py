@@ -87,10 +87,11 @@ def _moved(bound: int | None, by: int) -> int | None:
 
 
 def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
-    """Predict the value of `key` after a buffered put, increment or delete is committed. Return the
-    value as an `Item`, or None for a delete.
+    """Return the item that `key` would have after `write`, a put, increment or delete that a
+    transaction has not committed yet. Return None for a delete.
 
-    `present` is the key's current item. The revisions and the version of the result are 0.
+    `present` is the item before the write, or None if the key does not exist. The revisions and the
+    version of the result are 0.
     """
     match write:
         case Put():

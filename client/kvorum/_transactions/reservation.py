@@ -36,18 +36,19 @@ class Reservation:
         """A transaction uses the reservation by starting its number with this."""
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the reserved keys are exactly the keys that a transaction reads and
-        writes. Keys are reserved to make competing transactions wait.
+        """Return whether this reservation covers exactly the keys that are read and written in
+        `parts`. A reservation is a claim on keys that makes competing transactions wait.
 
-        `parts` has the transaction's reads and writes for each Raft group.
+        `parts` maps each Raft group to a transaction's reads and writes in that group.
         """
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether `parts` reads the same keys as the attempt that made this reservation.
+        """Return whether a transaction reads exactly the keys that this object has reserved for
+        reading. Return False if the transaction reads nothing.
 
-        `parts` has the reads and writes of the transaction's latest attempt, by Raft group. Its
-        writes are ignored. Return False if it has no reads.
+        `parts` maps each Raft group to the transaction's reads and writes. Only the reads are
+        compared.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)

@@ -43,7 +43,12 @@ class ThreePhaseCoordinator:
         self.phase = Phase.PREPARE
 
     def messages(self) -> dict[int, Submission]:
-        """Return the commands for the next phase of the three-phase commit, by Raft group."""
+        """Return the commands to send in the current phase of the three-phase commit, keyed by the
+        Raft group that receives them.
+
+        The commands are `Prepare` in the first phase and `PreCommit` in the second. After that, the
+        result is empty.
+        """
         identity, participants = self._identity, sorted(self._parts)
         match self.phase:
             case Phase.PREPARE:

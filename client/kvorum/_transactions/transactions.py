@@ -361,8 +361,9 @@ class Transaction:
         """Commit the transaction's writes. For a read-only transaction, verify instead that the
         reads are consistent.
 
-        If another transaction has locked a key, wait and retry. Raise `Locked` instead if time runs
-        out, or if the whole transaction should run again with fresh reads.
+        If another transaction has locked a key, wait and retry, and raise `Locked` if time runs
+        out. If `run_transaction` can rerun this transaction, and the transaction has both reads and
+        writes, raise `Locked` without waiting.
         """
         loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))

@@ -134,8 +134,10 @@ class BlockingTypedView(BlockingContext[TypedView[T]], Mapping[bytes, TypedItem[
         return len(self._original)
 
     def keys(self) -> KeysView[bytes]:
-        """Return a snapshot of the keys in this view. Each key carries its item, so `dict(view)` is
-        a consistent snapshot even if the view changes meanwhile.
+        """Return a snapshot of the keys in this view.
+
+        For a key from this snapshot, `view[key]` returns the item as it was at the time of the
+        snapshot. `dict(view)` is therefore consistent even if the view changes during the copy.
 
         Example::
 

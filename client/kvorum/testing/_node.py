@@ -192,7 +192,11 @@ class Node:
         return None
 
     def _close(self) -> None:
-        """Kill the node permanently, and keep its log in memory."""
+        """Kill the node's process, and prevent it from being restarted.
+
+        Copy the process's log output into this object, so that `log` still works after the log file
+        is deleted.
+        """
         self.kill()
         self._final_log = self.log
 

@@ -35,9 +35,9 @@ async def look_up(name: DnsName) -> Answer:
     """Resolve a DNS name. Return an `Answer` with the addresses, or with an error message if the
     lookup failed.
 
-    Query the endpoint's DNS server if it has one, and otherwise the system's servers with its
-    search list. If these do not know the name, fall back to ``getaddrinfo``, which also reads the
-    hosts file.
+    If `name.server` is set, query that DNS server. Otherwise use the system's DNS servers and
+    search domains. If the system's servers do not know a host name, fall back to ``getaddrinfo``,
+    which also reads the hosts file.
     """
     try:
         resolver = await _resolver(name.server)

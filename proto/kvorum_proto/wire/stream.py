@@ -290,6 +290,8 @@ class Stream(asyncio.Protocol):
         if begin and (self._callback is None or self._has_ended):
             _wake(self._reader)
         if received and self._has_ended:
+            # Data after the end marker means that the peer is disconnecting. A TLS connection
+            # cannot be half-closed, so the peer sends a second end marker instead.
             self._hang_up()
         if self._unread_bytes > UNREAD_BYTES_MAX and not self._is_paused:
             self._is_paused = True
@@ -307,7 +309,7 @@ class Stream(asyncio.Protocol):
             if len(received) < HEAD.size:
                 return
             if self._has_ended:
-                self._hang_up()
+                self._hang_up()  # a TLS peer disconnects by sending a second end marker
                 return
             (head,) = HEAD.unpack_from(received)
             del received[: HEAD.size]
@@ -315,11 +317,7 @@ class Stream(asyncio.Protocol):
             self._discard_bytes = head & ~END
 
     def _hang_up(self) -> None:
-        """Close the socket and discard unparsed input.
-
-        This is called when the peer sends more data after its end-of-stream marker. A TLS peer
-        signals its disconnect that way, because it cannot half-close its socket.
-        """
+        """Close the socket and discard unparsed input."""
         self._received.clear()
         if not self._transport.is_closing():
             self._transport.close()

@@ -17,10 +17,13 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 
 class Authorizer:
-    """Checks requests against the permissions of one user. ``number`` is that user's numeric id.
+    """Checks one user's requests to the Raft group `group` against the user's permissions.
 
-    ``keys_of_lease`` returns the keys of a lease in this group. ``denied`` is called for each
-    denial. ``password_owner`` is the user's name if the user has a password.
+    `number` is the user's numeric id. `keys_of_lease` returns the keys attached to a lease.
+    `denied` is called for each denied request.
+
+    `password_owner` is the name of the account whose password the user may change without further
+    permissions. Pass the user's own name, or "" if the user has no password.
     """
 
     __slots__ = (
@@ -99,12 +102,12 @@ class Authorizer:
         """Remove the placeholder session id from a read-only user's command. Return whether an id
         was removed.
 
-        A session exists only to deduplicate retried writes. A read-only user therefore gets a
-        placeholder instead of a stored session, because repeating a read is harmless.
-
-        If the user has since gained write permission, the placeholder is not removed. The command
-        then fails with an expired session, and the client opens a stored one.
+        Clients open a session so that the cluster can deduplicate retried commands. A read-only
+        user's commands are safe to repeat, so that user gets a placeholder id instead of a real
+        session.
         """
+        # If the user has gained write permission in the meantime, keep the placeholder. The command
+        # then fails with an expired session, and the client opens a real session.
         if submission.session != UNSTORED_SESSION or self._permissions.needs_session:
             return False
         submission.session = submission.sequence = submission.acknowledged_below = 0

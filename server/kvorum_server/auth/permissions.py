@@ -72,8 +72,10 @@ class Permissions:
 
     @property
     def needs_session(self) -> bool:
-        """Whether the user may send non-idempotent commands. Those need a client session, with
-        which the cluster deduplicates retries.
+        """Whether a client with these permissions needs a session, which deduplicates retried
+        commands.
+
+        This is true if the permissions allow a command that is not idempotent, such as a write.
         """
         return bool(self.writes) or self.may("members") or self.may("backup")
 

@@ -16,11 +16,12 @@ EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
 
 
 def subject_of(key: bytes, range_end: bytes) -> tuple[bytes, bytes]:
-    """Return the (start, end) key range on which a user needs permission to access the keys from
-    `key` to `range_end`. For ordinary keys, the result is the requested range itself.
+    """Return the (key, range_end) pair to check permissions on when a request accesses the range
+    from `key` to `range_end`.
 
-    For the internal keys of one lock, queue or other coordination recipe, the result is the
-    recipe's name. For other internal keys, the result is all keys.
+    Ordinary keys are returned unchanged. The internal keys of one lock, queue or similar object are
+    checked as a single key: the object's name. Any other internal keys require permission on all
+    keys.
 
     >>> subject_of(b"a", b"c"), subject_of(b"\\x00lock\\x00{nightly}\\x001", b"")
     ((b'a', b'c'), (b'nightly', b''))

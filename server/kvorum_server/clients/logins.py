@@ -154,11 +154,10 @@ class Logins:
         return self._access.issue(identity, TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Log a client in with a user name and password, and return the client's credentials with a
-        new login token.
+        """Log a client in with a user name and password. Raise LoginRejected if the login fails.
 
-        `caller` holds the client's address and current credentials; the result is a copy. If auth
-        is disabled, return `caller` unchanged. Raise LoginRejected if the login fails.
+        The parameter `caller` describes the client. Return a copy of that object with its ``token``
+        field set to a new login token. If auth is disabled, return the object unchanged.
         """
         if not self._access.is_enforced:
             return caller
@@ -210,16 +209,20 @@ class Logins:
             )
 
     async def _verify(self, name: str, password: str, host: str) -> Identity:
-        """Check that `password` belongs to the user `name`, and return that user's identity. Raise
-        LoginRejected if the name or password is wrong, or if there are too many login attempts.
+        """Check that `password` belongs to the user `name`, and return that user's identity. `host`
+        is the client's IP address.
 
-        The attempts of one source are decided in order, and the delay is checked before the cache.
-        Otherwise a guess that matches a cached password would bypass the delay.
+        Raise LoginRejected if the name or password is wrong, or if there are too many login
+        attempts.
         """
+        # An address must wait after too many wrong passwords. Enforce that before using the cache
+        # of checked passwords, or a client could keep guessing against the cache while it waits.
         self._check_delay(host)
         user, source = self._access.user(name), source_of(host)
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
         attempt = name, b"" if user is None else user.password.hash, digest
+        # Attempts from one address are checked in order. Skip the cache while an earlier attempt is
+        # pending, because its failure may force this attempt to wait.
         is_correct = None if source in self._latest else self._known.get(attempt)
         if is_correct is None:
             if self._waiting >= WAITING_MAX:

@@ -32,7 +32,8 @@ NO_SPACE = (
 
 
 class ReclaimService:
-    """Frees the disk space of one node. Runs on the node's event loop.
+    """Frees the disk space that compacted key history still occupies on one node. It deletes the
+    old revisions and then rewrites the RocksDB files. Runs on the node's event loop.
 
     `free_bytes` returns the free disk space, and `log_bytes` the size of the write-ahead log.
     `fail` stops the node after an unexpected exception.
@@ -83,19 +84,24 @@ class ReclaimService:
             work.cancel()
 
     async def reclaim(self, revisions: Mapping[int, int]) -> str:
-        """Free the space of all compacted history. Return an error message, or "" on success.
+        """Free the disk space of all compacted history. Return an error message, or "" on success.
 
-        `revisions` maps groups to compacted revisions that their replicas must apply first.
+        `revisions` maps Raft groups to revisions. First wait until this node has compacted each
+        group's history up to the given revision. Return an error if that takes longer than
+        CATCH_UP_SECONDS.
         """
         if error := await self._catch_up(revisions):
             return error
         return await asyncio.shield(self._schedule_run())
 
     def check_quota(self) -> None:
-        """Start freeing space if the storage quota is exceeded and, since the last run, history
-        was compacted or a replica was removed. RocksDB alone frees little while writes are
-        rejected, because only new files trigger its compactions.
+        """Start freeing disk space in the background if the storage quota is exceeded.
+
+        After one attempt, start another only if more key history was compacted or this node's set
+        of replicas has changed.
         """
+        # RocksDB frees little space automatically in this situation. It rewrites its files only
+        # when new files are added, and writes are rejected while the quota is exceeded.
         if (
             self._manager.quota.is_exceeded
             and not self._runs
@@ -105,9 +111,12 @@ class ReclaimService:
             self._schedule_run()
 
     async def delete_history(self, revisions: Mapping[int, int]) -> str:
-        """Wait until the rows of all compacted history are deleted, without rewriting any files.
+        """Delete the compacted key history from the database, and wait until that is done. Return
+        an error message, or "" on success. Unlike :meth:`reclaim`, this does not force RocksDB to
+        shrink its files.
 
-        The argument and the result are those of :meth:`reclaim`.
+        `revisions` maps Raft groups to revisions. First wait until this node has compacted each
+        group's history up to the given revision.
         """
         if error := await self._catch_up(revisions):
             return error
@@ -118,7 +127,11 @@ class ReclaimService:
         return ""
 
     def close(self) -> None:
-        """Cancel all runs. Closing the storage engine stops the thread that rewrites the files."""
+        """Cancel the running and queued tasks that free disk space.
+
+        This does not stop a RocksDB compaction that has already started in a thread. To stop that
+        too, the caller must close the storage engine.
+        """
         for run in self._runs:
             run.cancel()
 

@@ -32,7 +32,12 @@ RESULT_OVERHEAD_BYTES = 16
 
 
 class RequestStream(ClientStream[Reply]):
-    """One stream of ``KV.Session``, or one call of ``KV.Execute``."""
+    """The server side of one client's request stream. It decodes the client's reads and writes,
+    submits them to this node, and queues the replies.
+
+    It serves two RPC methods: ``KV.Session``, a long-lived stream, and ``KV.Execute``, a single
+    exchange.
+    """
 
     __slots__ = ("_is_half_closed", "_sessions", "is_cut_off", "requests")
 

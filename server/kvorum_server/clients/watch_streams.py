@@ -123,7 +123,8 @@ class WatchStreams:
         that identifies this set of watches.
 
         The events are passed directly to the `deliver` callback, without a queue. If
-        `reports_progress` is true, a progress notification accompanies them.
+        `reports_progress` is true, each batch of events is followed by a progress notification,
+        which reports the revision up to which all events have been delivered.
         """
         number = self._streams.open(caller)
         self._subscribers[number] = deliver

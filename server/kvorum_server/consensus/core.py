@@ -159,7 +159,8 @@ class ConsensusCore:
     def tick(self) -> bool:
         """Advance by one tick (``Config.tick_ms``). Return False if the tick caused no work.
 
-        The caller must limit the ticks after a stall, or this replica would campaign immediately.
+        If the process was paused, the caller must not make up for the missed ticks. They would
+        expire the election timeout and start a needless election.
         """
         self.ticks += 1
         self.elapsed += 1
@@ -212,16 +213,14 @@ class ConsensusCore:
         this clock, even without writes, and timestamps new log entries with it.
 
         On the leader, the value is the timestamp for the next entry. On any other replica, it is
-        the value at which that replica would resume the clock if it became leader: the timestamp of
-        its last log entry, or the time in the leader's latest heartbeat if that is later.
-
-        The heartbeat's time is used only if the same leader wrote the replica's last entry. An
-        entry from another leader may have a timestamp from a clock that was behind, so it would
-        appear older than it is.
+        the time from which that replica would continue if it became leader.
         """
         if isinstance(self.state, Leader):
             return max(self.state.log_time, self.log.last_stamp)
         term, log_time = self._leader_log_time
+        # Use the time from the latest heartbeat only if its sender also wrote the last entry. Two
+        # leaders' clocks can differ. If the entry came from a leader whose clock was behind, the
+        # heartbeat's time would overstate the entry's age, and leases could expire early.
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
@@ -308,10 +307,11 @@ class ConsensusCore:
             self.become_follower(self.term, None, reason)
 
     def connection_lost(self, replica: ReplicaId) -> None:
-        """Record that this node's connection to the node of `replica` is lost.
+        """Record that the connection to the peer `replica` is lost. If that peer is the leader,
+        start a pre-vote immediately.
 
-        If `replica` is the leader, this replica starts a pre-vote immediately. Before calling this
-        method, try to reconnect and wait for a random delay.
+        The caller must first allow a short, random time for reconnecting, and call this method only
+        if the peer is still disconnected.
         """
         self.disconnected.add(replica)
         if isinstance(self.state, Follower) and self.leader == replica and self.may_campaign():
@@ -332,13 +332,12 @@ class ConsensusCore:
 
     def install(self, meta: SnapshotMeta) -> bool:
         """Replace the log entries up to ``meta.index`` with the snapshot that `meta` describes
-        (Raft paper, section 7).
+        (Raft paper, section 7). Later entries are kept only if the log contains the snapshot's last
+        entry.
 
-        Later entries are kept only if the log contains the snapshot's last entry.
-
-        The next output of :meth:`ready` acknowledges the snapshot to the leader, in
-        ``messages_after_append``. The caller must store that output and the SnapshotInstalled
-        record in one atomic write.
+        Afterwards, the caller must write a SnapshotInstalled record to the write-ahead log. The
+        same atomic write must include the hard state and the entries that :meth:`ready` returns
+        next. The snapshot is acknowledged to the leader once that write is durable.
 
         Return False if the snapshot is not newer than the commit index, or if this replica is the
         leader. A leader has every committed entry, even if its commit index lags.
@@ -477,13 +476,13 @@ class ConsensusCore:
 
     @property
     def log_is_overlong(self) -> bool:
-        """Whether the committed entries in memory are so large that the log must be compacted.
+        """Whether the committed entries in the in-memory log exceed their size limit.
 
-        They must be applied and checkpointed first, and the log must not grow until then.
-
-        Uncommitted entries do not count, because committing them may require further entries.
+        While this is true, a leader rejects proposals and a follower normally drops new entries.
+        Compacting the log ends this condition.
         """
         limit = LOG_OVERRUN * self.config.log_bytes_max
+        # Uncommitted entries do not count, because committing them may require further entries.
         return self.log.bytes > limit and (
             self.log.bytes - self.log.bytes_after(self.commit) > limit
         )
@@ -496,10 +495,10 @@ class ConsensusCore:
         return not isinstance(self.state, Leader) or self.state.health.quorum_has_space()
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the replicas whose state machine is intact, and not awaiting a rebuild.
+        """Return the ids of the replicas that have not lost their state machine data.
 
-        A leader returns those that reported a state in its term. Other roles lack this information
-        and return all replicas.
+        On the leader, a follower is included only after it has confirmed this in a heartbeat
+        response in the current term. Other roles lack this information and return all replicas.
         """
         if isinstance(self.state, Leader):
             return self.state.health.with_state()
@@ -674,13 +673,13 @@ class ConsensusCore:
         self.record_role_change(reason)
 
     def _enter_term(self, term: int) -> None:
-        """Set the current term to `term` and clear this replica's vote. Drop the vote responses and
-        append acknowledgements of the old term that have not been sent yet.
-
-        The entries that they refer to may be replaced before they become durable.
+        """Set the current term to `term` and clear this replica's vote. Drop the old term's
+        messages that are still waiting for a disk sync.
         """
         self.term = term
         self.vote = 0
+        # A queued acknowledgement could become false: the new term's leader may replace the
+        # acknowledged entries before they are durable.
         self.output.messages_after_append.clear()
 
     def become_leader(self) -> None:
@@ -713,7 +712,9 @@ class ConsensusCore:
         return self.replica in self.log.configuration.all_voters()
 
     def _was_voter(self) -> bool:
-        """Return whether this replica votes in the latest committed configuration."""
+        """Return whether this replica is a voter in the latest committed configuration. A newer,
+        uncommitted configuration is ignored.
+        """
         committed = self.log.configuration_at(self.commit)
         return self.replica in committed.all_voters()
 

@@ -51,8 +51,10 @@ class Elections(Protocol):
         ...
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a response that grants the vote for `term`. With Multi-Paxos, the response also
-        holds the last index and term of the voter's `log`.
+        """Return a response that grants the vote for `term`. `log` is the voter's own log.
+
+        This interface has a Raft and a Multi-Paxos implementation. Only the Multi-Paxos one adds
+        the last index and term of `log` to the response.
         """
         ...
 
@@ -85,6 +87,10 @@ class Voter:
         if granted and self._yields_to(source, request):
             core.become_follower(core.term, None, f"yields to {source}")
         elif not granted and self._can_win_over(request):
+            # `source` may have rejected this replica's earlier request because `source` was still
+            # connected to the leader then. Request its vote again, so that the group need not wait
+            # for an election timeout. This cannot loop: only the replica with the more up-to-date
+            # log restarts.
             core.campaign(connection_lost=True)
         elif not granted and self._should_pass_on_log(source, request):
             core.campaign(
@@ -159,15 +165,11 @@ class Voter:
         return (request.last_term, request.last_index, source) > ours
 
     def _can_win_over(self, request: PreVoteRequest) -> bool:
-        """Return whether this replica should restart its pre-vote after receiving the pre-vote
-        request `request` from another replica.
+        """Return whether this replica should restart its own pre-vote after rejecting `request`,
+        another candidate's pre-vote request.
 
-        It should if both replicas have lost their connections to the leader, and the sender's log
-        is too far behind for the sender to win.
-
-        The sender may have rejected the first pre-vote because it was still connected to the leader
-        then. Without a restart, both replicas would wait for an election timeout. The sender does
-        not restart in response, because this replica's log is recent enough to win.
+        It should if both candidates have lost their connections to the leader, and the other
+        candidate's log is too far behind to win.
         """
         state = self.core.state
         return (
@@ -179,11 +181,12 @@ class Voter:
         )
 
     def _should_pass_on_log(self, source: ReplicaId, request: PreVoteRequest) -> bool:
-        """Return whether this replica should campaign although it has lost its state machine data.
+        """Return whether this replica, which has lost its state machine data but not its log,
+        should campaign after rejecting the pre-vote `request` from `source`.
 
-        Such a replica normally waits for another one to be elected. It campaigns if `source`, the
-        sender of `request`, is a voter whose log is too far behind to win. This replica's log must
-        also still have the entries that `source` lacks, so that it can send them as the leader.
+        Such a replica cannot serve clients, but it may have the only log that can win an election.
+        As the leader, it can copy that log to `source`. It therefore campaigns if `source` is a
+        voter that is too far behind to win, and the entries that `source` lacks are not compacted.
         """
         core = self.core
         return (

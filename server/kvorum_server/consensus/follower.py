@@ -61,16 +61,20 @@ class Follower:
         return self._fresh_at
 
     def caught_up_at(self, applied: int) -> int:
-        """Estimate the latest time (ms) at which the leader's commit index was at most `applied`.
-        Return 0 if no such time is known.
+        """Estimate how recent this follower's data is, for health checks. `applied` is the
+        follower's last applied log index.
 
-        The estimate ignores network delays, so do not use it to limit the staleness of reads. Use
-        :meth:`fresh_at` for that. Unlike that method's result, the estimate also advances on a
-        follower that is always a few entries behind.
+        Return the latest time (ms) at which the leader had committed nothing beyond `applied`, or 0
+        if no such time is known.
+
+        The estimate ignores network delays. To limit the staleness of reads, use :meth:`fresh_at`
+        instead.
         """
         if self._announced is not None and self._announced[0] <= applied:
             self._reached_at = self._announced[1]
             self._announced = None
+        # `fresh_at` alone is not enough: it can stall under constant writes, when the
+        # follower is always a few entries behind.
         return max(self._reached_at, self.fresh_at(applied))
 
     def tick(self) -> bool:

@@ -58,7 +58,11 @@ class ReplicaHealth:
         )
 
     def with_state(self) -> set[ReplicaId]:
-        """Return the replicas, including this one, whose state machine is known to be intact."""
+        """Return the ids of the replicas that have not lost their state machine data, possibly
+        including the leader.
+
+        A follower is included only after it has confirmed this in a heartbeat response.
+        """
         reported = {
             replica for replica, progress in self._followers.items() if progress.rebuilding is False
         }

@@ -104,7 +104,8 @@ class Leader:
     def needs_ticks(self) -> bool:
         """Whether this leader may have work at the next timer tick, apart from periodic heartbeats.
 
-        That work is a leadership transfer, a read round, or sending the commit index to a follower.
+        That work is transferring leadership, confirming leadership for linearizable reads
+        (ReadIndex), or sending the commit index to a follower.
         """
         core = self.core
         if self.transferee is not None or core.rebuilding or self._not_contacted:
@@ -361,11 +362,13 @@ class Leader:
         """Return the highest log index that the leader may send to a follower now. `progress` is
         the follower's replication state.
 
-        A learner gets only committed entries. The reason is that a configuration that the learner
-        has not received yet may make it a voter. If the learner then held entries that no other
-        replica has, it would reject every candidate, although its vote may be needed.
+        A voter may get the whole log. A learner gets only committed entries.
         """
         core = self.core
+        # Suppose that an uncommitted entry reached only a learner, and the leader then crashed. The
+        # learner would reject every candidate, because its log is ahead of theirs. That blocks the
+        # election if the learner was promoted and its vote is needed. It would not campaign either
+        # if it has not yet received the entry that promotes it.
         return core.commit if progress.is_learner else core.log.last_index
 
     def _replicate(
@@ -408,19 +411,20 @@ class Leader:
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
     def _uninformed(self) -> Iterator[tuple[ReplicaId, int]]:
-        """Yield (follower, commit index) for each follower that serves client watches and has not
-        been sent its latest commit index.
+        """Yield a (follower, commit index) pair for each commit notification that the leader should
+        send now.
 
-        Yield nothing while the log has uncommitted entries, because later append requests carry the
-        commit index. Also yield nothing until the leader has applied all entries, so that its own
-        clients are served first.
-
-        Followers without watches learn the commit index from the next append request or timer tick.
-        This saves one message per write when writes arrive one at a time.
+        Only followers that serve client watches are notified immediately. The others learn the
+        commit index from the next append request or timer tick.
         """
         commit = self.core.commit
+        # Wait until the whole log is committed, because until then later append requests carry the
+        # commit index. Also wait until the whole log is applied, so that the replies to the
+        # leader's own clients are sent first.
         if commit == self.core.log.last_index == self.core.applied_index:
             for replica, progress in self.followers.items():
+                # Skipping followers without watches saves one message per write when writes arrive
+                # one at a time.
                 if progress.watched and progress.sent_commit < min(commit, progress.matched):
                     yield replica, min(commit, progress.matched)
 
@@ -480,15 +484,8 @@ class Leader:
     def _handle_heartbeat_response(
         self, source: ReplicaId, progress: Progress, response: HeartbeatResponse
     ) -> None:
-        """Record a heartbeat response from the follower `source`, and resume replication to it.
-
-        An earlier message may have been lost, so the follower gets another append request:
-
-        - If the leader is still searching for the end of the follower's matching log, it resends
-          its last request.
-        - If requests are in flight, it sends an empty one. A rejection restarts that search.
-        - If the follower is waiting for a snapshot, it sends an empty request for the start of the
-          log. This recovers from a lost acknowledgement of the snapshot.
+        """Record a heartbeat response from the follower `source`, and resume replication to that
+        follower in case an earlier message was lost.
         """
         core = self.core
         progress.sent_at = response.sent_at
@@ -497,12 +494,18 @@ class Leader:
         progress.watched = response.watched
         progress.rebuilding = response.rebuilding
         if progress.state is ProgressState.PROBE:
+            # Resend the request that searches for the end of the follower's matching log.
             progress.lost_probes += progress.probing
             progress.probing = False
             self._replication_due = True
         elif progress.state is ProgressState.SNAPSHOT:
+            # The follower may have installed the snapshot, and its acknowledgement may be lost. If
+            # so, its log now matches at the leader's last compacted entry, and it accepts this
+            # empty append request.
             self._send_probe(source, core.log.start_index)
         elif progress.inflight:
+            # If an append request was lost, the follower rejects this empty one. The leader then
+            # resends the missing entries.
             self._send_probe(source, max(progress.next_index - 1, core.log.start_index))
         if source == self.transferee:
             self._hand_over(progress)
@@ -515,12 +518,14 @@ class Leader:
         """Start a round of heartbeats that confirms leadership (Raft's ReadIndex), although no
         reads are waiting. Followers use the confirmation to bound the staleness of their data.
 
-        Each heartbeat response carries the follower's current time. A round starts only if some
-        follower's latest time differs from the one that the last round confirmed. A lower time
-        counts too, because a follower's clock resets when it reboots.
+        Do nothing if a round is in flight, or if no follower has responded since the last completed
+        round started.
         """
         if self._may_serve_reads() and self.core.reads.round is NO_ROUND:
             followers = self.followers.values()
+            # `sent_at` is the follower's clock in its latest response. A completed round copies it
+            # to `confirmed_at`, so equal values mean that a new round would prove nothing new.
+            # Compare with != because a follower's clock resets when it reboots.
             if any(progress.sent_at != progress.confirmed_at for progress in followers):
                 self._start_round()
 
@@ -554,15 +559,18 @@ class Leader:
         """Complete the current round of heartbeats if a quorum has responded to it. The
         linearizable reads that waited for the round may then be served.
 
-        A completed round also proves that this replica was still the leader when the round started.
-        Its commit index then covered all committed entries, including those committed before each
-        follower's previous response. Followers use this to bound the staleness of their data.
+        Also record the confirmation for the followers, which use it to bound the staleness of their
+        data.
         """
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND
         core.output.reads += core.reads.confirmed(core.log.configuration)
         if was_in_flight and core.reads.round is NO_ROUND:
             self._not_contacted.clear()
+            # This replica was still the leader when the round started, so `reads.index` covers
+            # every entry committed by then. `round_started_at` is a timestamp that the follower
+            # sent before that moment. Once the follower has applied `reads.index`, its data is
+            # therefore up to date as of that timestamp.
             self._confirmed_index = core.reads.index
             for progress in self.followers.values():
                 progress.confirmed_at = progress.round_started_at
@@ -613,16 +621,17 @@ class Leader:
 
     def _hand_over(self, progress: Progress) -> None:
         """Send TimeoutNow to the target of a leader transfer, so that the target starts an
-        election. Do nothing until the target has the whole log.
+        election. Do nothing until the target has the whole log and the leader has applied it.
 
-        The message is sent repeatedly, because it may be lost.
+        A leader that has a full disk or has lost its state machine data cannot apply entries, so it
+        waits only for the target.
 
-        If the leader can apply entries, it applies all of them first, because clients get an
-        unknown outcome for commands that are unapplied when the term ends.
+        The message may be lost, so this method is called repeatedly.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"
         last = core.log.last_index
         can_apply = not (core.disk_full or core.rebuilding)
+        # Clients get an unknown outcome for commands that are still unapplied when the term ends.
         if progress.matched == last and (core.applied_index == last or not can_apply):
             core.send(self.transferee, TimeoutNow(core.term))

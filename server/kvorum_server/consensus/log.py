@@ -22,14 +22,11 @@ def entry_bytes(entry: Entry) -> int:
 
 @dataclass(slots=True)
 class _PendingWrite:
-    """A log write in flight that ends with the entry (``index``, ``term``).
+    """A log write that has not been synced to disk yet. ``index`` and ``term`` identify its last
+    entry.
 
-    When the write completes, the log is durable up to the index ``confirms``.
-
-    Truncating the log lowers ``confirms`` in every pending write. Comparing index and term would
-    not be enough, because several writes may be in flight. For example, three writes store entry 7
-    with term 2, then term 3, and then term 2 again. When the first write completes, the entry is
-    not durable, because a crash could leave the second write on disk.
+    The field ``confirms`` is the log index that will be durable when the write completes. It starts
+    equal to ``index``, and is lowered if the log is truncated in the meantime.
     """
 
     index: int
@@ -41,14 +38,15 @@ class Log:
     """A replica's in-memory Raft log. It also tracks which entries have been written to disk, and
     which of those have been synced.
 
-         compacted      start                    durable     written       last
-         v               v                         v           v            v
-        [ in checkpoint ][ ... entries in memory that the write-ahead log holds ][ new ]
+    Four indexes divide the log:
 
-    ``start`` is the (index, term) of the last compacted entry, initially (0, 0). ``written`` is the
-    last entry passed to the write-ahead log, and ``durable`` is the last one whose fsync has
-    completed. ``start <= durable <= written <= last`` always holds. Truncation happens only on a
-    conflict and lowers ``durable``, ``written`` and ``last``.
+        start_index  the last entry that compaction has dropped from memory, initially 0
+        durable      the last entry whose fsync has completed
+        written      the last entry passed to the write-ahead log
+        last_index   the newest entry
+
+    ``start_index <= durable <= written <= last_index`` always holds. The last three can decrease
+    when entries that conflict with the leader's log are truncated.
     """
 
     __slots__ = (
@@ -173,17 +171,16 @@ class Log:
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     def agreement(self, index: int, term: int) -> tuple[int, int]:
-        """Return the (index, term) of the last entry at which this log can still match another
-        replica's log.
+        """Return the (index, term) of the last entry whose index is at most `index` and whose term
+        is at most `term`. If there is none, return the last compacted entry.
 
-        The other log has an entry with `term` at `index`, which may be its last one. The result is
-        the last entry of this log whose index is at most `index` and whose term is at most `term`.
-        No later entry up to `index` can match, because terms never decrease along a log.
-
-        This lets one response skip all entries of the conflicting terms in both logs (Raft paper,
-        end of section 5.3).
+        Use this to find where this log diverges from another replica's log, which has an entry with
+        `term` at `index`. The entries after the result, up to `index`, cannot match that log, so
+        the search can skip them (Raft paper, end of section 5.3).
         """
         held = max(0, min(index, self.last_index) - self.start_index)
+        # Terms never decrease along a log. The other log therefore has no term above `term` up to
+        # `index`, and an entry with a higher term cannot match.
         count = bisect_right(self._entries, term, 0, held, key=lambda entry: entry.term)
         if count == 0:
             return self.start_index, self.start_term
@@ -227,6 +224,10 @@ class Log:
             self._configurations.pop()
         self.written = min(self.written, index)
         self.durable = min(self.durable, index)
+        # A pending write must not mark a truncated entry as durable, even if the same entry is
+        # appended again. For example, three pending writes store entry 7 with term 2, term 3 and
+        # term 2 again. When the first completes, its entry matches the log, but a crash could
+        # still leave the second write on disk.
         for write in self._writes:
             write.confirms = min(write.confirms, index)
         assert self.last_index == index, "truncation left the wrong last index"
@@ -243,11 +244,10 @@ class Log:
         return entries
 
     def confirm(self, index: int, term: int) -> bool:
-        """Record that the log write whose last entry is (`index`, `term`) is durable, and so are
-        all earlier writes.
+        """Record that the log write whose last entry is (`index`, `term`) has been synced to disk,
+        along with all earlier writes. Return whether more entries are durable than before.
 
-        Return whether ``durable`` advanced. A write that is not pending, such as one without
-        entries, is ignored.
+        Do nothing if no unconfirmed batch from :meth:`take_unwritten` ends with that entry.
         """
         if not any(write.index == index and write.term == term for write in self._writes):
             return False
@@ -277,9 +277,8 @@ class Log:
         """Reset the log so that it starts after the snapshot that `meta` describes (Raft paper,
         section 7).
 
-        If the log contains the snapshot's last entry, the later entries match the leader's log and
-        are kept. They are written again after the installation record, which discards all entries
-        on disk. Otherwise all entries are dropped, because they could conflict with committed ones.
+        If the log contains the snapshot's last entry, keep the later entries. Otherwise drop all
+        entries, because they could conflict with committed ones.
         """
         assert meta.index > self.start_index, "the snapshot must be after the start of the log"
         if self.term_of(meta.index) != meta.term:
@@ -291,6 +290,8 @@ class Log:
         else:
             self._start_at(meta.index, meta.term, meta.stamp)
             self._configurations[0] = (meta.index, meta.configuration)
+        # The SnapshotInstalled record in the write-ahead log discards all entries on disk, so the
+        # entries that were kept must be written again.
         self.written = self.durable = meta.index
         for write in self._writes:
             write.confirms = min(write.confirms, meta.index)

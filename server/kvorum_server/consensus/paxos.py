@@ -29,15 +29,19 @@ replica 2. Replica ids are sequential, and each move of a group to another node 
 class Paxos:
     """Leader election by Multi-Paxos, the alternative to Raft's election.
 
-    This class implements ``Elections``. Paxos concepts map to this code as follows:
+    This class implements ``Elections``. The code uses Raft's names for the Paxos concepts:
 
-        ballot                     term: (round, replica) in one number, so that each has one owner
-        slot                       index
-        prepare, promise (phase 1) VoteRequest, VoteResponse: once for all future log positions
-        accept, accepted (phase 2) AppendRequest, AppendResponse: pipelined, as in Raft
+        Paxos                       this code
+        ballot number               term
+        slot                        log index
+        prepare, promise (phase 1)  VoteRequest, VoteResponse
+        accept, accepted (phase 2)  AppendRequest, AppendResponse
 
-    Because each term has one owner, phase 1 quorums need to overlap only phase 2 quorums, not each
-    other. The operator can therefore choose the phase 2 quorum (see ``quorum.py``).
+    Phase 1 runs once per election, not once per entry. Phase 2 is pipelined, as in Raft.
+
+    Each term is reserved for one replica, so two candidates can never win the same term. Election
+    quorums therefore need to overlap only write quorums, not each other. This lets the operator
+    choose the size of the write quorum (see ``quorum.py``).
     """
 
     __slots__ = ()
@@ -73,25 +77,31 @@ class Paxos:
         return is_complete or request.commit >= log.start_index
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a granted vote (a Paxos promise) with the voter's last log index and term."""
+        """Create a response that grants the vote for `term` in a Multi-Paxos election, kvorum's
+        alternative to Raft's election.
+
+        The response includes the last index and term of the voter's `log`, so that the winner can
+        find the voter with the most up-to-date log.
+        """
         return VoteResponse(term, True, log.last_index, log.last_term)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:
-        """Make the replica that has won the election the leader. If a voter has a more up-to-date
-        log, the winner first fetches the missing entries from that voter.
+        """Make the replica that has won the election the leader. `votes` are the votes that it
+        received.
 
-        A value chosen in an older term is stored on a phase 2 quorum, which overlaps every phase 1
-        quorum. The most up-to-date log, by term and then index, therefore contains it.
-
-        The new leader proposes all entries that a follower lacks, followed by a no-op. Accepting
-        one position accepts all earlier ones, so once the no-op is chosen, all entries are. Voters
-        accept entries in order, so there are no holes to fill.
+        Unlike Raft, Multi-Paxos can elect a replica that lacks committed entries. If a voter has a
+        more up-to-date log, the winner therefore first fetches the missing entries from that voter.
         """
         log = core.log
+        # Every committed entry is stored on a write quorum, which overlaps every election quorum.
+        # The most up-to-date log among the voters, by term and then index, therefore contains all
+        # committed entries.
         end, voter = max(
             ((vote.last_term, vote.last_index), voter) for voter, vote in votes.items()
         )
         if (log.last_term, log.last_index) >= end:
+            # The new leader replicates its log, followed by a no-op. Followers accept entries only
+            # in order, so there are no holes to fill, and committing the no-op commits all entries.
             core.become_leader()
             return
         recovery = LogRecovery(core, votes, voter, end)
@@ -102,15 +112,11 @@ class Paxos:
 
 class LogRecovery(Candidate):
     """The role of a replica that has won a Multi-Paxos election, but must fetch missing log entries
-    from a voter before it can lead.
+    before it can lead.
 
-    That voter's log contains every committed entry. Local entries that conflict with it were never
-    committed, so they are overwritten, as on a follower. Fetching can safely stop halfway. If the
-    voter fails or the timeout expires, another election follows.
-
-    The fetched entries may change the group's membership. The votes must then form a quorum of the
-    new membership, or the group could have two leaders. Votes that arrive after the election may be
-    needed for this. Such a vote counts if its sender's log is not ahead of the fetched log.
+    The replica fetches them from the voter with the most up-to-date log, and overwrites its own
+    conflicting entries. Fetching can safely stop halfway. If the voter fails or the election
+    timeout expires, another election follows.
     """
 
     __slots__ = ("_end", "_requested", "_voter")
@@ -131,8 +137,11 @@ class LogRecovery(Candidate):
         """The most recently requested position."""
 
     def tick(self) -> bool:
-        """Periodically resend the request for the voter's log entries, in case it was lost. After
-        the election timeout, campaign again. Return whether the tick caused any work.
+        """Handle a timer tick while this Multi-Paxos election winner is fetching the log entries
+        that it lacks. Return whether the tick caused any work.
+
+        Periodically resend the request for the entries, in case it was lost. After the election
+        timeout, campaign again.
         """
         core = self.core
         if core.elapsed >= core.timeout:
@@ -162,7 +171,9 @@ class LogRecovery(Candidate):
                 self.votes[source] = message
                 self._lead()
             case VoteResponse() if message.granted:
-                # A voter with a later log may have entries chosen by members not yet known here.
+                # A late vote may be needed if the fetched entries change the membership. Ignore it
+                # if the sender's log is ahead of the log being fetched: the sender may have entries
+                # that were committed by members not yet known here.
                 if (message.last_term, message.last_index) <= self._end:
                     self.votes[source] = message
             case _:
@@ -179,26 +190,31 @@ class LogRecovery(Candidate):
             if common != self._requested:  # else the voter compacted its log after voting
                 self.request_entries(*common)
             return
+        # The voter's log contains every committed entry, so local entries that conflict with it
+        # were never committed.
         log.merge(response.entries, core.commit)
         matched = response.previous_index + len(response.entries)
         core.commit_to(max(core.commit, min(response.commit, matched)))
         core.elapsed = 0
         if (log.last_term, log.last_index) >= self._end:
+            # This vote to itself is delivered only after the fetched entries are synced to disk.
+            # `step` then calls `_lead`.
             core.send_after_sync(core.replica, core.elections.vote(log, core.term))
         else:
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Become the leader, now that this election winner has fetched its missing log entries.
-        Those entries may have changed the membership. If the votes are then no longer a quorum,
-        campaign again or become a follower instead.
+        """Become the leader, now that this election winner has fetched its missing log entries. The
+        caller must ensure that those entries are durable.
 
-        The replica's own vote has arrived, so the recovered log is durable.
+        The entries may have changed the group's membership. If the received votes are not a quorum
+        of the new membership, campaign again or become a follower instead.
         """
         core = self.core
         own = self.votes[core.replica]
         complete = (own.last_term, own.last_index) >= self._end
         assert complete, "the candidate's own vote arrived before its log was recovered"
+        # Without a quorum of the new membership, the group could have two leaders.
         if can_elect(core.log.configuration, self.votes):
             core.become_leader()
         elif core.may_campaign():

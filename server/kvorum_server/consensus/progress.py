@@ -94,11 +94,13 @@ class Progress:
         """Record that the follower's log matches the leader's up to the index `matched`. Return
         whether that index is higher than the one recorded before.
 
-        Switch to the REPLICATE state if the index is higher, or if it is unchanged in the PROBE
-        state. Do not switch if `matched` is below `log_start`, because the leader has then
-        compacted the entries that the follower needs next.
+        Unless the acknowledgement is outdated, start sending the following entries to the follower
+        (the REPLICATE state). This is not possible if `matched` is below `log_start`, the index up
+        to which the leader has compacted its log.
         """
         advanced = matched > self.matched
+        # An unchanged index is normally a duplicate. In the PROBE state it still counts, because it
+        # ends the search for the position where the logs match.
         if not advanced and not (matched == self.matched and self.state is ProgressState.PROBE):
             return False
         self.matched = matched

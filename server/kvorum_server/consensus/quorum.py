@@ -41,20 +41,19 @@ def write_quorum(configuration: Configuration, voters: int) -> int:
 def election_quorum(configuration: Configuration, voters: int) -> int:
     """Return how many of `voters` are needed to elect a leader.
 
-    A committed entry survives because every election quorum overlaps every write quorum. If the
-    write quorum is a majority, so is the election quorum, even for an even number of voters: a Raft
-    term has no owner, so two elections must also overlap each other.
+    By default, this is a majority. With Multi-Paxos, an operator can configure a write quorum of W
+    voters. An election then needs N - W + 1 of the N voters, so that it overlaps every write quorum
+    (Howard, Malkhi and Spiegelman, "Flexible Paxos", 2016).
 
-    Multi-Paxos needs only the first overlap. An operator can therefore choose the write quorum W,
-    and N - W + 1 of N voters form an election quorum (Howard, Malkhi and Spiegelman, "Flexible
-    Paxos", 2016). Both numbers apply to each half of a joint configuration, so they can change with
-    the number of voters.
+    During a membership change, call this function separately for the old and the new voters.
 
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
     >>> write_quorum(five, 5), election_quorum(five, 5)
     (2, 4)
     """
     if not configuration.write_quorum:
+        # With an even number of voters, half of them would overlap every write quorum. That is not
+        # enough in Raft: two candidates can campaign in the same term, and only one may win.
         return majority(voters)
     return max(1, voters - write_quorum(configuration, voters) + 1)
 
@@ -100,9 +99,8 @@ def keeps_serving(
     """Return whether the group stays available if its membership changes from `before` to `after`.
     `replicas` are the replicas that are alive.
 
-    The group must be able to commit, and to elect a leader if it could before. With a small write
-    quorum, a leader can keep writing although too few replicas remain to elect another. The change
-    that repairs this must not wait for replicas that may never return.
+    Return True if `replicas` can commit entries after the change. If they could elect a leader
+    before the change, they must also be able to do so afterwards.
 
     >>> from dataclasses import replace
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)
@@ -112,6 +110,9 @@ def keeps_serving(
     >>> keeps_serving(five, four, {1, 2, 4, 5}), keeps_serving(five, four, {1, 5})
     (True, False)
     """
+    # With a small write quorum, a leader can keep committing although too few replicas are alive to
+    # elect another. Allow changes in that situation, because removing the dead replicas is the way
+    # to repair the group.
     return has_quorum(after, replicas) and (
         can_elect(after, replicas) or not can_elect(before, replicas)
     )

@@ -23,8 +23,10 @@ class Raft:
         return term + 1
 
     def commit_to_send(self, commit: int) -> int:
-        """Return 0 as the commit index to put in vote requests. Raft voters do not need it, because
-        they compare only the last entries of the logs.
+        """Return 0, because Raft vote requests do not need the candidate's commit index.
+
+        This method is part of the ``Elections`` interface. Only the Multi-Paxos implementation
+        sends a commit index.
         """
         return 0
 

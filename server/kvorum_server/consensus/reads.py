@@ -44,10 +44,10 @@ class ReadRounds:
     def can_start(self) -> bool:
         """Return whether the leader should start a round of heartbeats to confirm linearizable
         reads. That is the case if reads are queued and no earlier reads still await confirmation.
-
-        The leader also runs rounds for which no reads wait, so that followers can bound the
-        staleness of their data. Such a round does not delay a new one, which replaces it.
         """
+        # A round without reads may be in flight, because the leader also runs rounds to let
+        # followers bound the staleness of their data. The new round replaces such a round
+        # immediately.
         return bool(self._waiting) and not self._in_flight
 
     @property
@@ -75,12 +75,15 @@ class ReadRounds:
         return self.round
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """Record the response of `replica` to a heartbeat for `round`. Ignore earlier rounds.
+        """Count a heartbeat response from `replica` towards the quorum that confirms leadership for
+        linearizable reads.
 
-        A round is identified by the leader's boot number and a counter that never resets within a
-        boot. A response to an earlier round, term or process therefore cannot confirm it (etcd
-        issue 20418 and related issues).
+        `round` is the id of the round of heartbeats that `replica` responded to. Ignore the
+        response unless that round is the one in flight.
         """
+        # Round ids are never reused: an id holds the number of times that the node has started, and
+        # a counter that only increases while the process runs. A delayed response from an earlier
+        # term or process therefore never matches (etcd issue 20418 and related issues).
         if self.round is not NO_ROUND and round == self.round:
             self._acknowledged.add(replica)
 

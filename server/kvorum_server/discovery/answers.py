@@ -150,12 +150,13 @@ def _parse(query: bytes) -> Message:
 
 
 def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
-    """Encode a response of at most `size_max` bytes.
+    """Encode `reply` as the DNS response to `question`, in at most `size_max` bytes.
 
-    Additional records are dropped first; dropping any other record sets the TC flag. The
-    pre-encoded records are concatenated here because dnspython would block the event loop for
-    milliseconds.
+    Records that do not fit are omitted, starting with the DNS "additional" section. If an answer or
+    authority record is omitted, the response has the TC (truncated) flag.
     """
+    # The records in `reply` are already encoded, so they are only concatenated here. Building the
+    # response with dnspython would block the event loop for milliseconds.
     asked = question.question[0]
     parts = [to_bytes(asked.name) + _KINDS.pack(asked.rdtype, asked.rdclass)]
     options = b""

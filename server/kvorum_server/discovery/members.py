@@ -19,8 +19,9 @@ FIRST_PARTITION = 1
 def view_of(manager: ReplicaManager) -> ZoneView | None:
     """Return the members and the leader to publish in DNS, or None if they may be outdated.
 
-    The result is None if this node has no catalog or is not connected to a majority of the
-    catalog's voters.
+    The member list comes from the catalog, the Raft group that stores the cluster's metadata. The
+    result is None if this node has no copy of that metadata, or is not connected to a majority of
+    that group's voters.
     """
     catalog = manager.directory.catalog
     if catalog is None:
