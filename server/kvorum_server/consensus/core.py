@@ -608,7 +608,7 @@ class ConsensusCore:
         may be the only replica whose log has the removal entry, and then no other replica can win
         an election (Raft thesis, section 4.2.2). Such a replica does not count its own vote.
         """
-        return self.is_voter() or self._was_voter()
+        return self.is_voter() or self._is_committed_voter()
 
     def campaign(self, *, connection_lost: bool, reason: str = "timeout") -> None:
         """Start a pre-vote, which checks whether this replica could win an election (Raft thesis,
@@ -711,7 +711,7 @@ class ConsensusCore:
         """
         return self.replica in self.log.configuration.all_voters()
 
-    def _was_voter(self) -> bool:
+    def _is_committed_voter(self) -> bool:
         """Return whether this replica is a voter in the latest committed configuration. A newer,
         uncommitted configuration is ignored.
         """
