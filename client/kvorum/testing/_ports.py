@@ -34,5 +34,6 @@ def reserve_ports(count: int, reservations: ExitStack) -> range:
             return ports
     raise OSError(
         f"cannot bind {count} consecutive ports from {PORTS[0]} to {PORTS[-1]} on {HOST}; "
-        "allow the tests to open TCP and UDP sockets, or stop the programs that use these ports"
+        "stop the programs that use these ports, or, if this process runs in a sandbox, allow it "
+        "to open TCP and UDP sockets"
     )

@@ -486,7 +486,8 @@ async def _connect(
     if server_name == ANY_NODE and not names_in(transport.get_extra_info("peercert")).node:
         transport.abort()
         raise StreamBroken(
-            "the server's certificate is not a node certificate: it contains no kvorum node name"
+            "the server's certificate is not a node certificate: it has no DNS name of the form "
+            "NAME.node.kvorum.internal; give that server a certificate from 'kvorum cert node NAME'"
         )
     return transport, protocol
 
