@@ -72,10 +72,10 @@ class ClusterView:
         return {member.identity: (member.name, member.address) for member in catalog.members()}
 
     def holders(self, group: GroupId) -> list[NodeId]:
-        """Return the nodes that hold a replica of `group`, with the preferred leader first.
+        """Return the nodes that hold a replica of the Raft group `group`, with the preferred leader
+        first.
 
-        The result is the members that the group last reported to the catalog, or its desired
-        members if it has not reported yet.
+        The result comes from this node's copy of the cluster's metadata, and may be out of date.
         """
         catalog = self._last_known()
         placement = None if catalog is None else catalog.roster.placements.get(group)
@@ -83,6 +83,7 @@ class ClusterView:
             return []
         seats = [seat.identity for seat in placement.seats]
         report = catalog.roster.reports.get(group)
+        # Until the group has reported its actual members, assume that it has the planned ones.
         if report is None:
             return seats
         present = [*report.voters, *report.learners]
@@ -90,14 +91,16 @@ class ClusterView:
         return [identity for identity in seats if identity in present] + leaving
 
     def contacts(self) -> tuple[Contact, ...]:
-        """Return the address, name and id of every cluster member, including this node. The result
-        is empty if this node has no usable replica of the catalog (the metadata group).
+        """Return the address, name and id of every cluster member, including this node. Return an
+        empty tuple if this node has no usable copy of the cluster's metadata.
 
-        Leaving members come first, because a replacement may already use their name and address.
+        Members that are being removed from the cluster are listed first.
         """
         catalog = self.catalog
         if catalog is None:
             return ()
+        # A new node may already use the name and address of the member that it replaces. With this
+        # order, the new node wins in a dict that is keyed by name or address.
         members = sorted(catalog.members(), key=lambda member: not member.leaving_since)
         return tuple(Contact(one.address, one.name, one.identity) for one in members)
 
@@ -106,13 +109,13 @@ class ClusterView:
         return self.addresses().get(identity or 0, ("", ""))[0]
 
     def leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the node that is believed to lead `group`, or None.
-
-        The result is also None while the local replica is a leader that has lost its state.
+        """Return the id of the node that this node believes to lead the Raft group `group`, or None
+        if no usable leader is known.
         """
         replica = self._replicas.get(group)
         if replica is None or replica.consensus.leader is None:
             return None
+        # This node is still the Raft leader, but cannot serve because its data is lost or corrupt.
         if replica.consensus.leader == replica.replica and not replica.is_leader:
             return None
         return replica.identity_of(replica.consensus.leader)

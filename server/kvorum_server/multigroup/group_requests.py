@@ -138,17 +138,16 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests with which the leader `replica` completes its unfinished
-        cross-partition transactions.
+        """Send the requests that a partition needs to finish its cross-partition transactions, such
+        as a query for a transaction's outcome. `replica` must be the leader of that partition.
 
-        ``StateMachine.deferred_requests`` supplies the requests, which go to the other Raft groups
-        in those transactions. A response may produce a command for the group of `replica`. That
-        command is queued until the log accepts it.
-
-        A client may be waiting for a lock, so a request is retried while it is still needed. A
-        dropped request is retried at the next tick, and an unanswered one after the retry interval.
+        The requests come from ``StateMachine.deferred_requests`` and go to the participants of
+        each transaction. Call this method regularly, because it also retries unanswered requests.
         """
 
+        # An unfinished transaction holds locks that clients may be waiting for, so its request is
+        # retried while it is needed: at the next tick if the request was dropped, or after the
+        # retry interval if it is unanswered.
         in_flight, follow_ups = self._deferred_requests, replica.requests.follow_ups
         retry_at = self._ticks + self._retry_ticks
         if follow_ups:
@@ -160,6 +159,8 @@ class GroupRequests:
             return
 
         def on_result(deferred: DeferredRequest, result: Result) -> None:
+            # A response may require a command in this partition's own log. That command is queued
+            # until the log accepts it.
             command = deferred.conclude(result)
             if command is not None and replica.is_leader:
                 replica.requests.queue_follow_up(
@@ -233,10 +234,11 @@ class GroupRequests:
         self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Adapt the interval between retries of requests to group leaders. `delay_ticks` is the
+        """Set the retry interval for requests to Raft group leaders to twice `delay_ticks`, the
         response time of the latest request.
 
-        The interval rises to twice that time immediately, but falls by at most one tick.
+        One call lowers the interval by at most one tick. The interval always stays between
+        ``RETRY_TICKS_MIN`` and ``CALL_TIMEOUT_TICKS``.
         """
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
         self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)

@@ -11,13 +11,15 @@ from kvorum_server.types import NodeId, ReplicaId
 
 
 def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId, NodeId]:
-    """Return the replicas that the leader `replica` can reach, as a mapping from replica id to node
-    id. These are the leader itself and all connected, responsive replicas.
+    """Return the reachable members of a Raft group, as a mapping from replica id to node id.
+    `replica` must be the group's leader, and is always included.
 
-    The connection check detects a crashed process immediately; the response check detects a failed
-    machine after a timeout.
+    Another member is reachable if its node is in `connected` and it has responded to the leader
+    recently.
     """
     status = replica.consensus.status()
+    # A crashed process closes its connection immediately. A failed machine does not, so it is
+    # detected only when its responses time out.
     return {
         member.replica: member.identity
         for member in status.configuration.members

@@ -174,8 +174,10 @@ class MembershipManager:
         self._balancing.tick(ticks)
 
     def _reconcile(self, replica: Replica, outbox: Outbox) -> None:
-        """If the members of the group that `replica` leads differ from those that the catalog
-        assigns to it, propose the next membership change that reduces the difference.
+        """Propose the next membership change for a Raft group, if its actual members differ from
+        the desired ones. `replica` must be the group's leader.
+
+        The desired members are stored in the cluster's metadata.
         """
         catalog = self._directory.catalog
         self._settled.discard(replica.group)
@@ -309,13 +311,13 @@ class MembershipManager:
 
     def _reach_initial_level(self, outbox: Outbox) -> None:
         """Request that the cluster's feature level (format version) be raised to the level chosen
-        when the cluster was created, once all members support that level.
-
-        Every node sends the command, because the catalog leader may run a release that does not.
+        when the cluster was created. Do nothing until all members support that level.
         """
         catalog, bootstrap = self._directory.catalog, self._replicas.bootstrap
         if catalog is None or bootstrap is None or catalog.level >= bootstrap.level:
             return
+        # Every node sends this command, not only the catalog's leader, because that leader may run
+        # an older release that never sends it.
         if all(member.supported_level >= bootstrap.level for member in catalog.members()):
             self.call(Submission(raise_level=RaiseLevel(level=bootstrap.level)), outbox)
 
@@ -335,17 +337,16 @@ class MembershipManager:
     def _is_gone(self, replica: Replica) -> bool:
         """Return whether `replica` was removed from its Raft group, or never became a member.
 
-        A removal is detected from the replica's applied configuration, from a peer's
-        ``ReplicaRemoved`` message, or from the group's member list in the cluster's metadata.
-
-        A replica never became a member if the membership change that added it was not committed.
-        The next leader does not know such a replica, and may add a new one with a higher id
-        instead.
+        A replica never becomes a member if the membership change that adds it is not committed.
         """
         applied, index = replica.applied_configuration, replica.applied_configuration_index
+        # A peer has reported the removal, or this replica has applied the removal itself.
         if replica.was_removed or applied.has_lost(replica.replica):
             return True
         catalog = self._directory.catalog
+        # Otherwise, rely on the member list that the group reported to the catalog, or on a long
+        # time without a leader. If the change that added this replica was not committed, the next
+        # leader does not know the replica. That leader may add a new one with a higher id instead.
         report = None if catalog is None else catalog.roster.reports.get(replica.group)
         if report is None or (applied.voters and report.index <= index):
             return applied.replica_of(self._identity) is None and self._is_forgotten(replica)
@@ -397,14 +398,14 @@ class MembershipManager:
     # --- Creating and removing replicas ---
 
     def begin(self, peer: NodeId, envelope: Envelope, outbox: Outbox) -> Replica | None:
-        """Create and return a replica on this node when a Raft leader first contacts it.
+        """Create and return an empty learner replica on this node, when a Raft leader first sends a
+        message to that replica's id.
 
         The message in `envelope` must be an append request, a heartbeat or a snapshot chunk. Return
         None for any other message, or if this node is not in a cluster yet.
 
-        The replica starts as an empty learner. All replicas are created here, except those of a new
-        cluster. If this node still has an older replica of the group, that one is deleted first.
-        The group has already removed it, or the leader would not have assigned a new id.
+        If this node still has an older replica of the same group, the older replica is deleted
+        first. All replicas are created by this method, except those of a new cluster.
         """
         if self._replicas.bootstrap is None:
             return None
@@ -414,6 +415,7 @@ class MembershipManager:
             return None
         present = self._replicas.by_group.get(group)
         if present is not None:
+            # A leader gives this node a new replica id only if the old one is no longer a member.
             self.end(present, outbox)
         source = Member(envelope.source_replica, peer)
         # The replica knows only itself and the sender: no voters and no removed replicas.
@@ -438,16 +440,18 @@ class MembershipManager:
     # --- Admission checks ---
 
     def auth_obstacle(self) -> str | None:
-        """Return why auth cannot be enabled now, or None. Call this on the leader of the catalog
-        (the metadata group).
+        """Return an error message if authentication cannot be enabled now, or None otherwise. Call
+        this on the leader of the Raft group that stores the cluster's metadata.
 
-        If this node accepts only TLS, all of its connected peers use TLS.
+        Authentication can be enabled only if this node accepts nothing but TLS connections and is
+        connected to every other member.
         """
         config, catalog = self._config, self._directory.catalog
         if not config.tls_certificate:
             return "nodes need TLS: give them certificates (kvorum cert)"
         if config.tls_plain != "refused":
             return "nodes still accept connections without TLS: start them without --tls-plain"
+        # This node accepts only TLS, so every peer that is connected to it uses TLS.
         for member in catalog.members() if catalog is not None else ():
             if member.identity != self._identity and member.identity not in self._peers:
                 return (
@@ -457,14 +461,14 @@ class MembershipManager:
         return None
 
     def removal_obstacle(self, identity: NodeId) -> str | None:
-        """Return an error message if removing the node `identity` would leave a group without a
-        quorum, or None otherwise. Call this on the leader of the catalog (the metadata group).
-
-        With several partitions, only the catalog is checked, because partitions move away first.
+        """Return an error message if removing the node `identity` would leave a Raft group without
+        a quorum, or None otherwise. Call this on the leader of the catalog (the metadata group).
         """
         alive = reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
         catalog = self._directory.catalog
         is_spread = catalog is not None and catalog.roster.is_spread
+        # With several partitions, check only the catalog. The node's partition replicas are moved
+        # to other nodes before the node is removed.
         for group, replica in sorted(self._replicas.by_group.items())[: 1 if is_spread else None]:
             configuration = replica.consensus.configuration
             remaining = tuple(

@@ -10,9 +10,8 @@ from kvorum_server.types import Contact, NodeId
 
 
 class PlaintextPeers:
-    """Records whether each peer accepts connections without TLS.
-
-    That setting changes only with a restart, which opens a new stream.
+    """Records whether each peer accepts connections without TLS, as the peer reported when it last
+    connected.
     """
 
     def __init__(self) -> None:
@@ -20,6 +19,7 @@ class PlaintextPeers:
 
     def connected(self, event: PeerConnected) -> None:
         """Record whether a newly connected peer accepts connections without TLS."""
+        # The value stays current: a peer must restart to change it, and then connects again.
         self._accepts[event.peer] = event.accepts_plaintext
 
     def obstacle(self, members: Iterable[Contact]) -> str | None:

@@ -39,7 +39,7 @@ def next_step(
 
     `caught_up` are the learners with a nearly complete log. `able` are the replicas that can serve,
     including the leader. No voter is removed if fewer than `voters_min` would remain. `gone` are
-    members whose nodes reported that they will never hold them.
+    replica ids that can no longer be used; a learner with such an id gets a new id.
 
     1. A missing node gets a new replica id and starts as a **learner**, so no quorum changes.
     2. When the learners to be promoted have caught up, any number of voters change together by
@@ -86,13 +86,15 @@ def next_step(
 def _with_learners(
     configuration: Configuration, seats: dict[NodeId, Seat], gone: Collection[ReplicaId]
 ) -> Configuration | None:
-    """Return `configuration` with a new learner for each node in `seats` that has no replica, and
-    without the learners on other nodes. Return None if nothing changes.
+    """Return `configuration` with its learners updated to match `seats`, the nodes that should be
+    members of the Raft group. Return None if nothing changes.
 
-    `seats` is the desired membership. `gone` holds the replica ids that their nodes have rejected
-    as obsolete. A learner with such an id is added again under a new id. This happens if an
-    uncommitted configuration had already given its node a higher id.
+    A node in `seats` that has no replica is added as a learner. A learner whose node is not in
+    `seats` is removed. A learner whose replica id is in `gone` (the unusable ids) is added again
+    under a new id.
     """
+    # A node rejects any replica id below the highest one that it has had in the group. It may have
+    # received a higher id from a configuration that was never committed.
     lost = set(gone).intersection(configuration.learners)
     held = {member.identity for member in configuration.members if member.replica not in lost}
     missing = [identity for identity in seats if identity not in held]
@@ -126,13 +128,11 @@ def _with_voters(
     voters_min: int,
 ) -> Step:
     """Return the next membership step that changes a Raft group's voters through joint consensus.
+    `seats` is the desired membership.
 
-    The step promotes the learners in `caught_up`. It removes the voters that are not in `seats`,
-    the desired membership. A voter that is being replaced stays until its replacement has caught
-    up.
-
-    Voters also stay if fewer than `voters_min` would remain. This matters when partitions move
-    automatically, because `seats` can then change before the previous change is complete.
+    The step promotes the learners in `caught_up` that should be voters, and removes the voters that
+    are not in `seats`. A voter stays until its replacement has caught up. No voter is removed if
+    fewer than `voters_min` would remain.
     """
 
     def seat_of(replica: ReplicaId) -> Seat | None:
@@ -156,6 +156,9 @@ def _with_voters(
         if ((seat := seat_of(replica)) is not None and seat.voter)
         or configuration.identity_of(replica) in kept
     ]
+    # When partitions move automatically, `seats` can change again before the previous change is
+    # complete. A leaving voter may then have no named replacement, and would be removed before any
+    # learner is ready. Keep enough leaving voters, preferably those that can serve.
     going = [replica for replica in configuration.voters if replica not in voters]
     going.sort(key=lambda replica: replica not in able)
     short = min(voters_min, len(configuration.voters)) - len(voters) - len(ready)
@@ -180,10 +183,11 @@ def _unless_stuck(
     """Return a membership step that proposes the Raft configuration `changed`, if the group stays
     available with it. Otherwise return a step that names the nodes to wait for.
 
-    The new configuration needs a quorum among `able`, the replicas that responded recently and have
-    their state machine data. A voter that has lost its data can help to commit entries, but does
-    not count. It may need to copy the data from a voter that is about to leave.
+    The group stays available if the replicas in `able` form a quorum of `changed`. These are the
+    replicas that responded recently and have intact data.
     """
+    # A voter that has lost its data can still help to commit entries. It is excluded from `able`
+    # anyway, because it may need to copy the data from a voter that this change would remove.
     if keeps_serving(configuration, changed, able):
         return Step(changed)
     missing = [

@@ -155,7 +155,11 @@ class ReplicaManager:
         self._membership.address = address
 
     def record_backups(self, records: Sequence[RecordBackup]) -> None:
-        """Send the backup times `records` to the catalog within a few seconds, without retries."""
+        """Queue `records`, the commands that store each partition's last backup time in the
+        cluster's metadata.
+
+        The commands are sent in the background, up to a few seconds later. They are not retried.
+        """
         self._membership.backup_records = records
 
     # --- Start ---
@@ -206,10 +210,11 @@ class ReplicaManager:
         1. Handle the events.
         2. Let each replica propose its accepted commands as one log entry.
         3. Collect each replica's Raft messages and write-ahead log records.
-        4. Apply the committed, durable entries of all groups to one write buffer. If messages or
-           records are pending, leave this to the next call, which follows immediately.
-        5. Write that buffer to the storage engine.
-        6. Run queries, deliver watch events, advance snapshots and start a checkpoint if due.
+        4. Apply the committed, durable entries of all groups. This step alone may be postponed to
+           the next call, so that it does not delay the output of step 3.
+        5. Write the resulting changes to the storage engine in one batch.
+        6. Run queries, deliver watch events, continue snapshot transfers and start a checkpoint if
+           one is due.
         """
         outbox = Outbox(
             budget=TurnBudget(self.config),
@@ -285,22 +290,22 @@ class ReplicaManager:
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
 
     def _apply(self, outbox: Outbox) -> list[Replica]:
-        """Apply the committed log entries of the active replicas, and return the replicas that
-        applied any.
+        """Apply committed log entries to the state machines of the replicas that have pending work.
+        Return the replicas that applied any entries.
 
-        Applying a large entry takes milliseconds. If `outbox` has messages or log records, applying
-        is therefore postponed to the next call of ``turn``, so that they are not delayed. A
-        follower also waits until its log write is durable and acknowledged, because the leader is
-        waiting for that acknowledgement.
-
-        While the storage engine has too many unflushed rows, a follower applies nothing. A leader
-        keeps applying, and rejects new client requests instead.
+        A replica may postpone its entries to a later call, so that more urgent network and disk I/O
+        is not delayed.
         """
+        # Applying a large entry takes milliseconds, so let the node send its messages and write its
+        # log records first. A follower also waits until its own log write is durable, because the
+        # leader is waiting for the follower's acknowledgement of that write.
         leaving = bool(outbox.records or outbox.urgent or outbox.messages)
         applying = []
         for replica in self._active.values():
             if replica.has_due_backlog:
                 held_up = leaving or self._is_held_up(replica)
+                # While the storage engine has too many unflushed rows, a follower applies nothing.
+                # A leader keeps applying, and rejects new client requests instead.
                 if self._engine_is_behind and not replica.is_leader:
                     continue
                 if not held_up or not replica.wait_with_backlog():
@@ -471,14 +476,14 @@ class ReplicaManager:
     def _drain(self, replicas: list[Replica], outbox: Outbox) -> None:
         """Collect the pending Raft output of `replicas`, such as messages and log records. Add it
         to `outbox`, which holds everything that the node will send or write next.
-
-        Messages that must wait for a log write are sent immediately if no write is pending.
         """
         while replicas:
             for replica in replicas:
                 while replica.consensus.has_ready():
                     replica.drain(outbox)
             replicas = []
+            # Held messages may be sent only when all earlier log records are durable. That is
+            # already the case if no record is queued and no write is in flight.
             if outbox.held and not outbox.records and not self._writes:
                 held, outbox.held = outbox.held, []
                 for waiting in held:
@@ -626,9 +631,11 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the current time is durably logged in every Raft group that has leases. A
-        stopping node waits for this. Leases age only by the timestamps in the log, so they would
-        otherwise last too long after a restart.
+        """Whether the time at which this node began to shut down is durably stored in the log of
+        each of its Raft groups that has leases.
+
+        The node waits for this before it exits. Leases expire according to the timestamps in the
+        log, so a missing timestamp would extend them after a restart.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

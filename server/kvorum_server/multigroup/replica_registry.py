@@ -102,8 +102,8 @@ class ReplicaRegistry:
     def add(self, recovered: RecoveredReplica) -> Replica:
         """Create, register and return the replica that startup read from the write-ahead log.
 
-        Raises StateDamaged if its rows are older than its checkpoint. Raises WalDamage if they are
-        newer than its log, because entries are durable before they are applied.
+        Raise StateDamaged if its state machine has lost data that was flushed to disk. Raise
+        WalDamage if an applied entry is missing from the log (entries are always logged first).
         """
         assert self.bootstrap is not None
         group = recovered.group
@@ -163,13 +163,16 @@ class ReplicaRegistry:
     def create(
         self, group: GroupId, replica: ReplicaId, configuration: Configuration, outbox: Outbox
     ) -> Replica:
-        """Create an empty replica with `configuration` as its initial configuration.
+        """Create an empty replica of `group` on this node, with the id `replica` and the initial
+        members in `configuration`.
 
-        This happens at bootstrap, or when a leader's message addresses a higher replica id on this
-        node. In the second case, the replica starts as a learner and grants no votes.
+        The node must not have a replica of `group` yet. The id must be higher than that of any
+        replica of `group` that was removed from this node.
         """
         assert group not in self.by_group, "the node already has a replica of this group"
         assert replica > self.retired.get(group, 0), "a removed replica never comes back"
+        # This runs at bootstrap, or when a leader first contacts a new replica. In the second case,
+        # `configuration` makes the replica a learner, which grants no votes.
         space = self._new_space()
         outbox.records.append(ReplicaCreated(group, replica, space, configuration))
         return self.add(
@@ -274,7 +277,8 @@ class ReplicaRegistry:
         """Return an unused space number. A space is the storage key prefix under which one
         replica's data is stored. Numbers are never reused while the node runs.
 
-        A space that no record refers to is deleted at startup.
+        The space's data is deleted at the next startup, unless the write-ahead log assigns the
+        space to a replica by then.
         """
         self._last_space += 1
         return self._last_space

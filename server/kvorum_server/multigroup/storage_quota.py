@@ -29,14 +29,17 @@ class StorageQuota:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the partitions that this node leads reject writes that add data."""
+        """Whether this node's database files have reached the storage quota. If so, the partitions
+        that this node leads reject writes that add data.
+        """
         return self.rejection is not None
 
     def check(self, now: int) -> bool:
-        """Compare the size of the files with the quota. Return whether to flush the engine.
+        """Update ``is_exceeded`` by comparing the size of the database files with the storage
+        quota. `now` is the monotonic time in milliseconds.
 
-        Rows in memory do not count, because their compressed size is unknown. They are flushed
-        early if they could reach the quota. `now` is the monotonic time in milliseconds.
+        Return True if the caller should flush the database's in-memory data to disk, so that the
+        next check can measure that data too.
         """
         if not self._quota_bytes:
             return False
@@ -51,6 +54,8 @@ class StorageQuota:
             )
             return False
         self.rejection = None
+        # Rows in memory do not count towards the quota, because their compressed size is unknown.
+        # Flush them early if they could reach the quota.
         if size.file_bytes + size.unflushed_bytes < self._quota_bytes or now < self._next_flush_at:
             return False
         self._next_flush_at = now + FLUSH_MS

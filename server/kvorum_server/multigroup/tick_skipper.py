@@ -76,8 +76,10 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Mark the node as busy, so that it does not sleep through the next tick, if a consensus
-        timer of `replica` other than the heartbeat timer fires in that tick.
+        """Keep the node awake for the next timer tick if `replica` has Raft work in that tick, such
+        as an election timeout.
+
+        Heartbeats are not checked here, because the node always wakes up to send them.
         """
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 

@@ -59,14 +59,11 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the progress of this connection's watches on the Raft group `group`, for a
-        progress notification.
+        """Return how far this connection's watches on the Raft group `group` have progressed
+        through the group's event history. `end` is the current end of that history.
 
-        The result is a (position, watch id) pair. All watches up to that id have received every
-        event before that position in the event history. The position is at most `end`.
-
-        The id is low enough to exclude any watch that has no start revision and was created after
-        the position. Otherwise its client would mistake the position for the start of that watch.
+        The result is a (position, watch id) pair for a progress notification. Every watch with that
+        id or a lower one has received all of its events before that position.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -75,6 +72,9 @@ class ConnectionWatches:
         position = min([end, *positions])
         if position == end:
             return position, self.newest
+        # A client resumes a watch from its last reported position. Exclude a watch that started at
+        # a later position without a start revision: its client would otherwise resume too early,
+        # and receive events from before the watch was created.
         not_yet = [one.number - 1 for one in watches if one.began_at > position]
         return position, min([self.newest, *not_yet])
 
@@ -278,8 +278,11 @@ class WatchManager:
     # --- The end of a turn ---
 
     def serve(self, now: int, outbox: Outbox) -> None:
-        """Queue pending watch events for clients in `outbox`. ``outbox.budget`` limits how many are
-        handled in one call. `now` is in milliseconds.
+        """Add undelivered watch events and progress notifications to `outbox`, from which they are
+        sent to the clients. `now` is in milliseconds.
+
+        ``outbox.budget`` limits the work of one call. Any remaining events are left for the next
+        call.
         """
         if not self._groups and not self._due_progress:
             return
@@ -322,10 +325,11 @@ class WatchManager:
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _is_cut_off(self, group: GroupId, now: int) -> bool:
-        """Return whether this node's replica of `group` may be so far behind the leader that its
-        watches should move to another node.
+        """Return whether this node's replica of `group` has not been known to be up to date with
+        its leader for longer than ``watch_silence_ms_max``.
 
-        Otherwise clients would mistake the silence for an absence of changes.
+        Watches on such a replica must move to another node. If they stayed, their clients would
+        receive no events and wrongly conclude that no keys have changed.
         """
         silence_ms = self._config.watch_silence_ms_max
         elapsed = now - self._fresh_at.setdefault(group, now)

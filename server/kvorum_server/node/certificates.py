@@ -14,7 +14,8 @@ class Validity:
     """The validity periods of a node's certificate and of its CA, as Unix times. A time is 0 if
     there is no such certificate.
 
-    The CA is the one that expires first among the signer and the CAs above it.
+    If the certificate chain has several CAs (intermediate and root), the CA times are those of the
+    CA that expires first.
     """
 
     serial: str = ""

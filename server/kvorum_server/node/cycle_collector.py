@@ -29,7 +29,12 @@ class CycleCollector:
         self._due_at = CONNECTIONS_MIN
 
     def collect_if_due(self, closed_connections: int) -> None:
-        """Collect garbage if `closed_connections`, the total since startup, has grown enough."""
+        """Run Python's garbage collector to free the memory of closed connections.
+        `closed_connections` is the number of connections closed since startup.
+
+        Do nothing until at least ``CONNECTIONS_MIN`` connections have closed since the last
+        collection. After a slow collection, the threshold is higher.
+        """
         if closed_connections < self._due_at:
             return
         started_at = self._cpu_time()

@@ -40,7 +40,9 @@ class CatchUp:
         self.behind: set[GroupId] = set()
 
     def update(self, replicas: Mapping[GroupId, Replica], now: float) -> None:
-        """Recompute ``behind`` at the monotonic time `now`. Forget groups not in `replicas`."""
+        """Recompute ``behind``, the set of Raft groups whose replica on this node lags too far
+        behind its leader. `replicas` are the replicas to track, and `now` is the monotonic time.
+        """
         caught_up_at, contact_at = {}, {}
         for group, replica in replicas.items():
             has_contact = replica.consensus.has_leader_contact

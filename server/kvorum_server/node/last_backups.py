@@ -51,15 +51,20 @@ class LastBackups:
             return
 
     def latest(self, group: GroupId, catalog: CatalogMachine | None, now: float) -> float:
-        """Return the Unix time of the last backup of `group` that this node served or that
-        `catalog` has recorded. Return 0 if there is none.
+        """Return the Unix time of the most recent backup of `group`, or 0 if none is known.
+
+        The result is the later of two times: the one that this node has stored, and the one in
+        `catalog` (the cluster's shared metadata).
         """
         recorded = 0.0 if catalog is None else catalog.backups.get(group, 0.0)
         times = (self.of.get(group, 0.0), recorded)
         return max((at for at in times if _is_plausible(at, now)), default=0.0)
 
     def unrecorded(self, catalog: CatalogMachine | None, now: float) -> list[RecordBackup]:
-        """Return a command for each backup that this node served and that `catalog` lacks."""
+        """Return commands that store this node's backup times in `catalog`, the cluster's shared
+        metadata. There is one command for each group whose last backup from this node is not
+        recorded there yet.
+        """
         if catalog is None or catalog.level < BACKUP_TIMES_LEVEL:
             return []
         commands = []

@@ -55,14 +55,17 @@ HELLO_TICKS = 8
 
 
 class Driver(Protocol):
-    """The timers, disk syncs and connections that ``NodeCore`` needs from its environment.
+    """The interface through which ``NodeCore`` uses timers, disk syncs and connections.
 
-    Each method only starts an operation, which completes after the method has returned.
+    Each method only starts an operation and returns before it completes. The disk methods report
+    completion through their `done` callback.
     """
 
     def turn_soon(self) -> None:
-        """Schedule a call of ``NodeCore.turn``, which processes the queued events. The caller does
-        not request another call until that one has run.
+        """Schedule a call of ``NodeCore.turn``, which processes the queued events.
+
+        An implementation need not check for duplicates, because ``NodeCore`` never schedules more
+        than one turn at a time.
         """
         ...
 

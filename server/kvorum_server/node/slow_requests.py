@@ -52,11 +52,15 @@ class SlowRequests:
 
 
 def stages(served: Served, now: float) -> dict[str, float]:
-    """Return the seconds that a request spent in each stage, such as queueing or the disk write.
+    """Return the seconds that a request spent in each stage, by stage name.
 
-    ``queue`` is the wait before processing, ``disk`` the leader's log write, ``peers`` the
-    additional wait for a quorum, and ``apply`` the remainder. A read has only ``peers`` and
-    ``read``. An unmeasured stage is added to the next one.
+    A write has four stages: ``queue`` (the wait before processing), ``disk`` (the leader's log
+    write), ``peers`` (the further wait for a quorum) and ``apply`` (the remaining time).
+
+    A read has two stages: ``peers`` (the wait until the replica may serve the read) and ``read``
+    (the remaining time).
+
+    If a stage was not measured, its time is included in the next stage.
     """
     agreed_at = served.agreed_at or served.taken_at
     if isinstance(served.example, Query):

@@ -85,14 +85,14 @@ def moved_members(
 
 
 def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> str:
-    """Return the address at which other nodes should reach this node.
+    """Return the address at which other nodes should reach this node. `known` is the address that
+    the cluster has stored for this node. The first of these that applies is used:
 
-    The option ``advertise`` takes precedence, followed by this node's entry in `moved`, the
-    addresses that were changed in the server options. Otherwise the result is `known`, the address
-    that the cluster has stored.
-
-    The listen address replaces `known` only if both have the same host. A different host in the
-    listen address may be valid only on the local machine.
+    1. The ``--advertise`` option.
+    2. This node's entry in `moved`, which maps node names to their changed addresses in the
+       ``--initial-cluster`` option.
+    3. The ``--listen`` option, if it has the same host as `known`.
+    4. `known`.
 
     >>> here = Config(listen="10.0.0.1:7500")
     >>> address_of_member(here, {}, "10.0.0.1:7400"), address_of_member(here, {}, "db1:7400")
@@ -100,6 +100,7 @@ def address_of_member(config: Config, moved: Mapping[str, str], known: str) -> s
     """
     if config.advertise or config.name in moved:
         return config.advertise or moved[config.name]
+    # A listen address with a different host may be valid only on the local machine.
     same_host = split_address(config.listen)[0] == split_address(known)[0]
     return config.listen if same_host else known
 

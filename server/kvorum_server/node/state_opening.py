@@ -59,10 +59,14 @@ def is_state_damage(error: Exception) -> bool:
 def open_directory(
     config: Config, *, may_join: bool, moved: Callable[[StorageError, Path], None]
 ) -> tuple[OpenLog, RocksEngine, ReplicaManager]:
-    """Open the write-ahead log, the storage engine and the ReplicaManager. Raise StorageError on
-    failure.
+    """Open a node's data directory, and return its write-ahead log, storage engine and
+    ReplicaManager. Raise StorageError on failure.
 
-    See ``open_log`` for `may_join` and ``open_state`` for `moved`.
+    `may_join` means that the node knows other nodes through which it can rejoin the cluster. In
+    that case, a corrupt log is set aside and the node starts without data.
+
+    `moved` is a callback that is called if a corrupt database is moved to a quarantine directory.
+    Its arguments are the error and the path of that directory.
     """
     opened = open_log(
         config.data,
@@ -97,8 +101,10 @@ def open_directory(
 def _open_with_reserve(
     config: Config, opened: OpenLog, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
-    """Open the RocksDB state. If the disk is full, delete a preallocated, unused log file and retry
-    once.
+    """Open the node's RocksDB database and load its replicas.
+
+    If the disk is full, free some space and retry once. The space comes from a reserve: a
+    write-ahead log file that was preallocated but is still unused.
     """
     try:
         return open_state(config, opened.recovered, moved)
@@ -116,11 +122,14 @@ def open_state(
     config: Config, recovered: Recovered, moved: Callable[[StorageError, Path], None]
 ) -> tuple[RocksEngine, ReplicaManager]:
     """Open the node's RocksDB database and load its replicas. Return the database and the manager
-    of the replicas. A corrupt database is replaced with an empty one if its data can be rebuilt
-    from the log or from other nodes.
+    of the replicas.
 
-    `moved` receives the error and the quarantine path. Raise WalDamage if the state shows that the
-    log is corrupt, or another StorageError if the state cannot be opened.
+    If the database is corrupt but can be rebuilt, it is moved to a quarantine directory and
+    replaced with an empty one. The callback `moved` is then called with the error and the path of
+    that directory.
+
+    Raise WalDamage if the database has applied entries that are missing from the write-ahead log.
+    Raise another StorageError if the database cannot be opened.
     """
     check_owner(config.data, recovered.identity)
     if any(not replica.state_lost for replica in recovered.replicas.values()):

@@ -54,7 +54,9 @@ class TickClock:
 
     @property
     def wakes_at(self) -> float:
-        """The time of the next tick that is not skipped."""
+        """The time at which the node must wake up for its next timer tick. An idle node may sleep
+        through some ticks (see :meth:`skip`), which makes this time later.
+        """
         return self.next_at + self._skipping * self._tick_seconds
 
     def take_skipped(self, now: float) -> int:
@@ -69,9 +71,10 @@ class TickClock:
 
     def tick(self, now: float) -> bool:
         """Record that the periodic timer fired at the time `now`, and compute when it is due next.
-        Return False if it fired so late that the process must have stalled, otherwise True.
+        Return whether the tick should count towards timeouts.
 
-        Two consecutive ticks never both count as a stall.
+        A tick does not count if it is so late that the process must have stalled. The tick after
+        such a tick always counts, so that timeouts still expire on a node that is always late.
         """
         self._skipping = 0
         lag = self.lag_seconds = now - self.next_at

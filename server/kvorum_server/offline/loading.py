@@ -58,7 +58,8 @@ class RestoredGroup:
     ``replica`` is the id of the group's replica on this node, or None if there is none. ``space``
     is the number that prefixes the group's keys in the storage engine.
 
-    ``meta`` is the group's starting position. The catalog has none.
+    ``meta`` holds the log index, term and revision at which the restored group starts. It is None
+    until the backup is loaded, and stays None for the group that stores the cluster's metadata.
     """
 
     configuration: Configuration

@@ -66,9 +66,11 @@ TRANSACTIONS_SHOWN_MAX = 20
 
 @dataclass(frozen=True, slots=True)
 class SurvivorState:
-    """The data of the node from which a new cluster is created.
+    """The data found on a surviving node during disaster recovery, when that node is about to
+    become a new single-node cluster.
 
-    ``recreated`` holds empty replicas for the partitions that this node does not have.
+    ``held`` has the node's existing replicas. A partition without a replica on this node has lost
+    its data; ``recreated`` has an empty replica for each such partition.
     """
 
     survivor: MemberInfo
@@ -88,9 +90,13 @@ def force_new_cluster(
     """Turn the stopped node in the data directory `data` into the only member of a new cluster.
     Return instructions for the operator.
 
-    The partitions continue at `revision` or later. `confirm` receives the warning and returns the
-    operator's input. Raise ToolError if that input is not the old cluster id or the directory is
-    unsuitable, or StorageError if the storage fails.
+    Each partition's revision counter is raised to at least `revision`.
+
+    `confirm` is called with a warning about data loss, and returns what the operator typed. The
+    operator must type the old cluster id to proceed.
+
+    Raise ToolError if the operator does not confirm or the directory is unsuitable, or StorageError
+    if the storage fails.
     """
     report = verify(data, lambda what, done, count: None)
     if not report.is_clean:
@@ -189,7 +195,7 @@ def _apply_log(machine: StateMachine, replica: RecoveredReplica) -> None:
     """Apply to `machine` all log entries of `replica` that it has not applied yet. This includes
     uncommitted entries, because forcing a new cluster commits them.
 
-    The overlay is never flushed, so the state on disk does not change.
+    The changes stay in memory; the data on disk is not modified.
     """
     for entry in replica.entries[machine.status().applied_index - replica.log_start[0] :]:
         if entry.index in replica.skipped:
@@ -243,12 +249,13 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return a time just after the latest deadline of the pending transactions that the lost
-    partition `group` was coordinating. Return 0 if there are none.
+    """Return a time just after the latest deadline of the pending transactions that the partition
+    `group` was coordinating. Return 0 if there are none. The time is in milliseconds on the
+    cluster's clock.
 
-    The time is in milliseconds on the cluster's clock. A transaction's coordinator is its primary
-    partition, which decides the outcome. A replacement partition that starts at this time aborts
-    these transactions when it is first queried.
+    Disaster recovery replaces a partition whose data was lost with an empty one, and sets the new
+    partition's clock to this time. The new partition then treats these transactions as expired, and
+    aborts them when other partitions query their outcome.
     """
     return max(
         (
@@ -304,8 +311,11 @@ def _empty_replica(
     write_quorum: int,
     stamp: int,
 ) -> RecoveredReplica:
-    """Return an empty replica to replace the lost partition `group`. It is the only voter, and its
-    replica id is one that this node has never used in that group.
+    """Return a new, empty replica of the partition `group`, for use when no copy of the partition's
+    data has survived.
+
+    The new replica is the only voter of its Raft group. Its replica id is one that this node has
+    never used in that group.
     """
     known = check.reading.state.retired.get(group, 0)
     present = check.replicas.get(group)
@@ -336,8 +346,9 @@ def _replacement_records(
     """Return write-ahead log records that create an empty replica for each partition whose data was
     lost.
 
-    Without them, operations that span all partitions would fail forever. The new partitions know no
-    transactions, so those that wait for their decision are aborted.
+    Without these replicas, operations that span all partitions would fail forever. Any pending
+    transaction that a lost partition was coordinating will be aborted, because the empty replica
+    has no record of it.
     """
     records: list[Record] = []
     for group, new in recreated.items():
@@ -359,16 +370,16 @@ def recovery(
 
     The records store the new cluster id, and append two entries to the log of each Raft group:
 
-    1. A configuration in which the survivor is the only voter. Its version is the index of the
-       second entry in the catalog (the metadata group), so that no leader acts on older metadata.
-    2. A command. In the catalog, it removes the other members and raises the feature level to the
-       newest one that this release supports. In a partition, it raises the revision to `revision`.
+    1. A configuration in which the survivor is the only voter.
+    2. A command. In a partition, it raises the revision to `revision`. In the metadata group, it
+       removes the other members and enables the newest data formats of this release.
 
-    `revision` is normally the Unix time in microseconds. The revisions on the lost nodes are
-    unknown, but no partition sustains a million writes per second for its whole life. New revisions
-    and fencing tokens therefore exceed all earlier ones, including those after an earlier recovery.
-    A request for an older revision fails as compacted.
+    `revision` should exceed every revision of the old cluster, so that fencing tokens keep
+    increasing. Afterwards, a request for an older revision fails as compacted.
     """
+    # This is the index of the command that is appended to the catalog below. It becomes the version
+    # of every new configuration. A leader changes no members while its catalog is older than that
+    # version, so it cannot add the lost nodes back.
     forget = _end_of(replicas[CATALOG_GROUP]).index + 2
     commands = {
         CATALOG_GROUP: (
@@ -376,7 +387,12 @@ def recovery(
             Submission(raise_level=RaiseLevel(level=FEATURE_LEVEL)),
         )
     }
+    # The revisions on the lost nodes are unknown, so `revision` is normally the Unix time in
+    # microseconds. That number grows by a million per second, which is faster than any partition
+    # writes in the long run. It therefore exceeds all earlier revisions, even after an earlier
+    # recovery.
     skip = (Submission(skip_revisions=SkipRevisions(revision=revision)),)
+    # The new cluster id is written atomically with the new configurations.
     bootstrap_record = new_bootstrap_record(old, cluster_id)
     records: list[Record] = [
         ClusterRecovered(bootstrap_record.SerializeToString(deterministic=True))
@@ -400,18 +416,16 @@ def recovery(
 
 def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
     """Return a copy of `old`, the record of a cluster's initial members and settings, with a new
-    cluster id.
+    cluster id. Used in disaster recovery, when one surviving node becomes a new cluster.
 
-    The lost members stay in the record, because the cluster's metadata is built from it. A replica
-    that replays the whole log must reach the same metadata as one that has it stored.
-
-    The id must change because the lost nodes could return and elect their own leader. The two
-    clusters would then be indistinguishable. With the new id, this node rejects the old cluster's
-    peers and clients, and old nodes can rejoin only with empty data directories. The id is written
-    atomically with the groups' new configurations.
+    The new id keeps the two clusters apart if the other nodes return and elect their own leader.
+    The surviving node rejects the old cluster's peers and clients, and old nodes can rejoin only
+    with empty data directories.
     """
     assert cluster_id != old.cluster_id, "the new cluster needs a different id"
     bootstrap = Bootstrap()
+    # Keep the lost members in the record. The catalog is built from this record plus the log, so a
+    # replica that replays the whole log would otherwise compute a different catalog.
     bootstrap.CopyFrom(old)
     bootstrap.cluster_id = cluster_id
     bootstrap.recovered_from = old.cluster_id
@@ -419,16 +433,18 @@ def new_bootstrap_record(old: Bootstrap, cluster_id: bytes) -> Bootstrap:
 
 
 def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) -> Entry:
-    """Return a configuration log entry that makes `replica` the only voter of its Raft group.
+    """Return a configuration log entry that makes `replica` the only voter of its Raft group. Used
+    in disaster recovery, after the group has permanently lost its quorum.
 
     The entry has a higher term than any that the replica has seen, and goes at the end of its log.
-    Committing it also commits all earlier entries, which the old cluster may have acknowledged.
+    Committing it also commits all earlier entries, which may hold acknowledged writes.
 
-    `version` is a log index of the catalog (the metadata group). It may be lower than the version
-    of the previous configuration, because this node's catalog may be behind the one that the
-    group's last leader used.
+    `version` is a version of the cluster's metadata. The group's leader will ignore any desired
+    membership that is older than `version`.
     """
     end, before = _end_of(replica), newest_configuration(replica)
+    # `version` is a log index of the catalog. It may be lower than `before.version`, because this
+    # node's catalog may be behind the one that the group's last leader used.
     configuration = Configuration(
         voters=(replica.replica,),
         outgoing=(),

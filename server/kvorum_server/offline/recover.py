@@ -110,15 +110,14 @@ def _prompt(prompt: str) -> str:
 def skip_entry(data: Path, name: EntryName) -> None:
     """Mark one Raft log entry to be applied as a no-op, by adding a record to a stopped node's
     write-ahead log. `data` is the node's data directory. `name` holds the entry's group, index and
-    checksum.
+    checksum, as shown by ``verify --entry``.
 
-    An entry that crashes apply stops every replica at the same index on every start. Replicas stay
-    identical only if all of them skip it, so this must run on every node that holds the group. The
-    checksum, shown by ``verify --entry``, ensures that all nodes skip the same entry. If the node
-    has not received the entry yet, the record takes effect when it arrives.
+    Use this if applying the entry crashes the server on every start. It must be done on every node
+    that holds the group, because the replicas would otherwise diverge. If the node has not received
+    the entry yet, the entry is skipped when it arrives.
 
-    Raise ToolError if the entry differs or is already applied, or StorageError if the write
-    fails.
+    Raise ToolError if the stored entry does not match the checksum in `name` or was already
+    applied. Raise StorageError if the write fails.
     """
     with stopped_node(data) as (disk, check):
         replica = check.replicas.get(name.group)

@@ -158,6 +158,8 @@ class RowCheck:
             if number % PROGRESS_ROWS == 0:
                 advanced(number)
             self._check_row(key, row)
+        # The scan has matched each event to a key version, which takes only two point reads. The
+        # reverse search is slow, so run it only if the numbers of versions and events differ.
         if self._unmatched and self.meta is not None:
             self._search_events()
 
@@ -182,10 +184,7 @@ class RowCheck:
 
     def _search_events(self) -> None:
         """Report as corruption each stored version of a key for which no watch event is stored.
-
-        Finding the event of a version requires a search, whereas finding the version of an event
-        takes only two point reads. This slow check therefore runs only if the numbers of versions
-        and events differ.
+        This check is slow, because it searches for the event of every version.
         """
         for table, check in (
             (Table.CURRENT, self._event_of_current),
@@ -336,10 +335,10 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Raise InvalidRow if a key's history has a gap. An old version of the key records the
-        revision that replaced it, so a newer version or a deletion must be stored at that revision.
+        """Raise InvalidRow unless a version or a deletion of a key is stored at the revision
+        `superseding`. `escaped` is the key in its storage encoding.
 
-        `superseding` is that revision. `escaped` is the key in its storage encoding.
+        Called for an old version of the key that claims to have been replaced at that revision.
         """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)
@@ -500,7 +499,9 @@ class RowCheck:
         """Read one stored watch event, and return (key, value with its metadata) in their storage
         encoding. Return None if there is no such event.
 
-        The event is at `offset` in the row number `chunk` of the events that include `revision`.
+        The events of one log entry are stored as a batch, which is split into numbered chunks.
+        `revision` selects the batch, `chunk` selects the chunk, and `offset` is the event's byte
+        offset in that chunk.
         """
         prefix = self._event_prefix
         end = table_end(self._space, Table.EVENT)
