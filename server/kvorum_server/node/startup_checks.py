@@ -63,8 +63,8 @@ def check_restart(
             )
     if own_name not in ("", config.name):
         raise ConfigError(
-            f"name is {config.name!r}, but {config.data} is the data directory of {own_name!r}; "
-            "choose another --data directory"
+            f"this node's --name is {config.name!r}, but {config.data} is the data directory of "
+            f"{own_name!r}; correct --name, or choose another --data directory"
         )
 
 

@@ -156,7 +156,7 @@ def _check_named(name: EntryName, entry: Entry) -> None:
         )
     if entry.level > FEATURE_LEVEL:
         raise ToolError(
-            f"entry {name.index} of group {name.group} needs feature level {entry.level}, but "
-            f"this release supports only {FEATURE_LEVEL}; upgrade kvorum-server instead of "
-            "skipping the entry"
+            f"cannot skip the entry: entry {name.index} of group {name.group} needs feature level "
+            f"{entry.level} (a newer data format), but this release supports only level "
+            f"{FEATURE_LEVEL}; upgrade kvorum-server so that it can apply the entry"
         )

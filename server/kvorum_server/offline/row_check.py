@@ -238,7 +238,7 @@ class RowCheck:
     def _current(self, rest: bytes, version: bytes) -> None:
         if not rest.endswith(KEY_END):
             raise InvalidRow(
-                "the RocksDB key of this row is malformed: it does not end with the required "
+                "the database is corrupt: this row's RocksDB key does not end with the required "
                 "terminator bytes"
             )
         meta = self._meta_row()
@@ -260,9 +260,8 @@ class RowCheck:
     def _large(self, rest: bytes, version: bytes) -> None:
         if self._engine.get(self._current_prefix + rest) != version[:SUMMARY_BYTES]:
             raise InvalidRow(
-                "a large value is stored for a key, but that key does not exist or has a "
-                "different revision; large values have their own database rows, and this row is "
-                "orphaned"
+                "the database is corrupt: a large value is stored for a key, but that key does "
+                "not exist or has a different revision, so no key refers to this row"
             )
 
     def _complete(self, escaped: bytes, row: bytes) -> bytes:
@@ -273,7 +272,9 @@ class RowCheck:
             return row
         version = self._engine.get(large_key(self._space, self._current_prefix + escaped))
         if version is None:
-            raise InvalidRow("the key's metadata is stored, but its value is missing")
+            raise InvalidRow(
+                "the database is corrupt: the key's metadata is stored, but its value is missing"
+            )
         return version
 
     def _event_of_current(self, rest: bytes, row: bytes) -> None:
@@ -283,8 +284,9 @@ class RowCheck:
             return
         if self._event_at(mod, chunk, offset) != (rest, version):
             raise InvalidRow(
-                f"the stored key was last modified at revision {mod}, but the change event of that "
-                "revision is missing or has a different key or value"
+                "the database is corrupt: the key in this row was last modified at revision "
+                f"{mod}, but the change event of that revision is missing or has a different key "
+                "or value"
             )
 
     def _history(self, rest: bytes, row: bytes) -> None:
@@ -307,13 +309,16 @@ class RowCheck:
             case HistoryKind.INLINE:
                 if mod_revision(row[1:]) != revision:
                     raise InvalidRow(
-                        f"a past version of a key is stored under revision {revision}, but its "
-                        f"data has revision {mod_revision(row[1:])}"
+                        f"the database is corrupt: a past version of key {unescape(escaped)!r} is "
+                        f"stored under revision {revision}, but its data has revision "
+                        f"{mod_revision(row[1:])}"
                     )
             case HistoryKind.TOMBSTONE:
                 if len(row) != 1:
                     raise InvalidRow(
-                        "the record of a key's deletion contains a value, but must be empty"
+                        "the database is corrupt: the deletion marker of key "
+                        f"{unescape(escaped)!r} at revision {revision} contains a value, but must "
+                        "be empty"
                     )
             case kind:
                 raise InvalidRow(
@@ -330,8 +335,9 @@ class RowCheck:
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
             raise InvalidRow(
-                "the record of a past version of a key points to the change event of revision "
-                f"{revision}, but that event is missing or belongs to another key or revision"
+                "the database is corrupt: the value that this row's key had at revision "
+                f"{revision} cannot be read, because the change event that stores it is missing or "
+                "belongs to another key or revision"
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
@@ -355,8 +361,8 @@ class RowCheck:
         last_revision, chunk = EVENT_KEY.unpack(rest)
         if last_revision > meta.revision:
             raise InvalidRow(
-                f"a stored batch of change events ends at revision {last_revision}, but the group "
-                f"is only at revision {meta.revision}"
+                "the database is corrupt: a Raft group has stored change events up to revision "
+                f"{last_revision}, but the group is only at revision {meta.revision}"
             )
         if last_revision <= meta.compacted_revision:
             return
@@ -371,8 +377,9 @@ class RowCheck:
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
                 raise InvalidRow(
-                    f"the stored change event of revision {revision} is misplaced: the position "
-                    "recorded in its header differs from its actual position in the database"
+                    f"the database is corrupt: the change event of revision {revision} is stored "
+                    f"in chunk {chunk} at byte {offset}, but its header specifies chunk "
+                    f"{own_chunk} at byte {own_offset}"
                 )
             if revision <= meta.compacted_revision:
                 continue
@@ -393,8 +400,8 @@ class RowCheck:
         past = self._engine.get(history_key)
         if past is None:
             raise InvalidRow(
-                f"a change event is stored for revision {revision} of key {unescape(escaped)!r}, "
-                "but that version of the key is missing from storage"
+                f"the database is corrupt: a change event is stored for revision {revision} of key "
+                f"{unescape(escaped)!r}, but that version of the key is missing from storage"
             )
         place = VERSION.unpack_from(version)[4:]
         if past[0] == HistoryKind.POINTER and POINTER.unpack(past)[2:] == place:
@@ -410,8 +417,8 @@ class RowCheck:
             offset += SESSION_RESULT.size + size
         if len(row) not in (offset, offset + OWNER.size):
             raise InvalidRow(
-                f"the stored client session has an invalid length: {len(row)} bytes do not match "
-                f"its {count} cached results"
+                "the database is corrupt: the stored client session has an invalid length of "
+                f"{len(row)} bytes (session {identity}, with {count} cached results)"
             )
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
             raise InvalidRow(
@@ -424,7 +431,10 @@ class RowCheck:
         (lease,) = LEASE_ID.unpack(rest)
         ttl_ms, deadline, is_ending, _ = LEASE_ROW.unpack_from(row)
         if len(row) not in (LEASE_ROW.size, LEASE_ROW.size + OWNER.size):
-            raise InvalidRow(f"the row of lease {lease} has an invalid length of {len(row)} bytes")
+            raise InvalidRow(
+                f"the database is corrupt: the stored record of lease {lease} has an invalid "
+                f"length of {len(row)} bytes"
+            )
         latest = self._meta_row().stamp + (0 if is_ending else ttl_ms)
         if not lease or ttl_ms <= 0 or deadline > latest:
             raise InvalidRow(
@@ -456,8 +466,9 @@ class RowCheck:
         self._check_transaction(rest, phase.transaction.number, phase.since)
         if self._engine.get(table_prefix(self._space, Table.PREPARED) + rest) is None:
             raise InvalidRow(
-                "the stored transaction state is inconsistent: a three-phase commit record "
-                "exists for a transaction that is not prepared in this group"
+                f"the database is corrupt: transaction {rest.hex()} is not prepared in this "
+                "partition, but is recorded as being in a later phase of the three-phase commit "
+                "protocol"
             )
 
     def _check_transaction(self, rest: bytes, number: bytes, since: int) -> None:
@@ -474,13 +485,16 @@ class RowCheck:
         participants = len(row) - DECIDED_ROW.size
         if outcome not in (COMMITTED, ABORTED) or participants % PARTICIPANT.size:
             raise InvalidRow(
-                f"the record of a finished transaction has an invalid outcome code ({outcome}) or "
-                f"a participant list of invalid length ({participants} bytes)"
+                "the database is corrupt: the record of a finished transaction has an invalid "
+                f"outcome code ({outcome}) or a participant list of invalid length ({participants} "
+                f"bytes); the code must be {COMMITTED} or {ABORTED}, and the length a multiple of "
+                f"{PARTICIPANT.size}"
             )
         if since > self._meta_row().stamp:
             raise InvalidRow(
-                f"the record of a finished transaction has a timestamp in the future: {since} ms "
-                "is later than the last applied log entry"
+                "the database is corrupt: the record of a finished transaction has a timestamp in "
+                f"the future: {since} ms is later than the timestamp of the last applied log entry "
+                f"({self._meta_row().stamp} ms)"
             )
 
     def _request(self, rest: bytes, row: bytes) -> None:
@@ -490,8 +504,9 @@ class RowCheck:
         (period,) = REQUEST_PERIOD.unpack_from(rest)
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                f"a stored request id has a timestamp in the future: {period} ms is later than the "
-                f"last applied log entry ({self._meta_row().stamp} ms)"
+                "the database is corrupt: the cached result of a client request is stored under "
+                f"time period {period}, which is in the future; the last applied log entry has the "
+                f"timestamp {self._meta_row().stamp} ms"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 

@@ -221,7 +221,7 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (phase_of_nothing, "is not prepared"),
     (decided_in_the_future, "transaction has a timestamp in the future: 1099511627776 ms"),
     (decided_to_wait, "invalid outcome code (0)"),
-    (request_of_the_future, "request id has a timestamp in the future: 1099511627776 ms"),
+    (request_of_the_future, "time period 1099511627776, which is in the future"),
     (request_without_an_answer, "does not parse as a Result"),
     (state_ahead_of_the_log, "the log requires an entry from"),
     (state_of_another_term, "was applied with term 2"),

@@ -129,7 +129,7 @@ def test_a_group_without_a_replica_here_has_nothing_to_skip(stopped: Path) -> No
 def test_an_entry_of_a_later_level_needs_an_upgrade(tmp_path: Path) -> None:
     later = Entry(1, 3, EntryKind.COMMANDS, 0, FEATURE_LEVEL + 1, encoded(put(b"a")))
     survivor(tmp_path, [later])
-    with pytest.raises(ToolError, match="upgrade kvorum-server instead"):
+    with pytest.raises(ToolError, match="upgrade kvorum-server so that"):
         skip_entry(tmp_path, EntryName(GROUP, 1, entry_checksum(later)))
 
 
