@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import pytest
 import structlog
 
 from kvorum_server.config import Config
@@ -34,12 +35,14 @@ async def local_node(
         return not has_cluster or (bool(leaders) and all(leaders))
 
     try:
-        await eventually(is_ready, "the node serves")
+        with pytest.MonkeyPatch.context() as patch:
+            # A node freezes all objects at startup. Here they must be freed after the test.
+            patch.setattr(gc, "freeze", lambda: None)
+            await eventually(is_ready, "the node serves")
         yield node
     finally:
         if not life.done():
             node.begin_stop()
         code = await life
         structlog.reset_defaults()
-        gc.unfreeze()
     assert code == 0, "the node has failed"

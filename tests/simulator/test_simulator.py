@@ -21,8 +21,8 @@ pytestmark = pytest.mark.timeout(600)
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
 LONGEST_SEEDS = {2, 6, 7, 10, 17, 20, 22, 23, 24, 30}
 SEEDS = [
-    pytest.param((seed, weather), marks=[pytest.mark.slow] * (seed in LONGEST_SEEDS))
-    for weather, seeds in FIXED_SEEDS.items()
+    pytest.param((seed, profile), marks=[pytest.mark.slow] * (seed in LONGEST_SEEDS))
+    for profile, seeds in FIXED_SEEDS.items()
     for seed in seeds
 ]
 
@@ -31,15 +31,15 @@ SEEDS = [
 def outcomes(request: pytest.FixtureRequest) -> Iterator[dict[tuple[int, str], Future[Outcome]]]:
     """Start the runs of all selected seeds on all CPU cores."""
     with workers(usable_cores()) as pool:
-        yield {place: pool.submit(run_one, *place) for place in selected(request, "place")}
+        yield {run: pool.submit(run_one, *run) for run in selected(request, "run")}
 
 
-@pytest.mark.parametrize("place", SEEDS, ids=lambda place: f"{place[0]}-{place[1]}")
+@pytest.mark.parametrize("run", SEEDS, ids=lambda run: f"{run[0]}-{run[1]}")
 def test_fixed_seed_violates_no_invariant(
-    place: tuple[int, str], outcomes: dict[tuple[int, str], Future[Outcome]]
+    run: tuple[int, str], outcomes: dict[tuple[int, str], Future[Outcome]]
 ) -> None:
-    outcome = outcomes[place].result()
-    replay = replay_command(place[0], profile=place[1])
+    outcome = outcomes[run].result()
+    replay = replay_command(run[0], profile=run[1])
     assert not outcome.failure, f"{outcome.details}\nreplay: {replay}"
 
 

@@ -13,7 +13,7 @@ import gc
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cached_property
 from pathlib import Path
 
 import pytest
@@ -328,7 +328,7 @@ FILE_RULES: tuple[Rule, ...] = (
 TREE_RULES: tuple[TreeRule, ...] = (every_module_is_alive, every_module_is_tested)
 
 
-@cache
+@pytest.fixture(scope="module")
 def project() -> tuple[Source, ...]:
     gc.disable()  # collections would repeatedly scan all ASTs without freeing anything
     paths = (
@@ -345,14 +345,14 @@ def project() -> tuple[Source, ...]:
 
 
 @pytest.mark.parametrize("rule", FILE_RULES, ids=lambda rule: rule.__name__)
-def test_every_file_follows_rule(rule: Rule) -> None:
-    violations = [violation for source in project() for violation in rule(source)]
+def test_every_file_follows_rule(rule: Rule, project: tuple[Source, ...]) -> None:
+    violations = [violation for source in project for violation in rule(source)]
     assert not violations, "\n".join(["", *violations])
 
 
 @pytest.mark.parametrize("rule", TREE_RULES, ids=lambda rule: rule.__name__)
-def test_project_follows_rule(rule: TreeRule) -> None:
-    violations = list(rule(project()))
+def test_project_follows_rule(rule: TreeRule, project: tuple[Source, ...]) -> None:
+    violations = list(rule(project))
     assert not violations, "\n".join(["", *violations])
 
 

@@ -17,11 +17,9 @@ class Cycle:
 
 @pytest.fixture(autouse=True)
 def manual_collection() -> Iterator[None]:
-    """Disable automatic collections, and exclude existing objects so that collections are fast."""
+    """Disable automatic collections."""
     gc.disable()
-    gc.freeze()
     yield
-    gc.unfreeze()
     gc.enable()
 
 
