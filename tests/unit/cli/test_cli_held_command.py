@@ -17,6 +17,7 @@ import pytest
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.guarded import launcher, watchdog
 from kvorum_cli.guarded.held_command import Schedule, find_program
+from tests.kit.tiers import slow_after
 
 TIMEOUT_SECONDS = 30.0
 LONG = "1000"
@@ -172,7 +173,7 @@ def test_daemon_keeps_running() -> None:
 # --- Signals ---
 
 
-@pytest.mark.parametrize("name", ["INT", "TERM", "HUP", "QUIT", "USR1", "USR2"])
+@pytest.mark.parametrize("name", slow_after(2, ["INT", "TERM", "HUP", "QUIT", "USR1", "USR2"]))
 def test_signals_are_forwarded(name: str) -> None:
     script = f"trap 'echo {name}; exit 9' {name}; echo ready; while true; do sleep 0.01; done"
     with running("sh", "-c", script) as (process, pid):

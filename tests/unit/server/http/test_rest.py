@@ -376,6 +376,7 @@ async def test_slow_watcher_buffers_little_and_loses_nothing(rest):
     stream.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
 async def test_curl_commands_of_the_guide_print_what_it_shows(rest, version):
     require("curl")
