@@ -83,8 +83,8 @@ class ReplicaManager:
     """Runs all Raft replicas of one node. It processes events and returns the network and log I/O
     for the caller to perform.
 
-    Only ``turn``, ``skip_ticks`` and ``moved_to`` change its state. The other public methods and
-    properties are read-only.
+    Only ``turn``, ``skip_ticks``, ``moved_to`` and ``record_backups`` change its state. The other
+    public methods and properties are read-only.
     """
 
     def __init__(

@@ -502,6 +502,7 @@ class RowCheck:
             REQUEST_BYTES.unpack(row)
             return
         (period,) = REQUEST_PERIOD.unpack_from(rest)
+        # The length of a period is an option that `verify` does not know. It is at least 1 ms.
         if period > self._meta_row().stamp:
             raise InvalidRow(
                 "the database is corrupt: the cached result of a client request is stored under "

@@ -68,7 +68,7 @@ class DamagedRows(StorageError):
     """
 
     def __init__(self, space: int, reason: str) -> None:
-        super().__init__(f"the replica state with row key prefix {space} is damaged: {reason}")
+        super().__init__(f"the stored data of a replica is damaged (key prefix {space}): {reason}")
         self.space = space
         self.reason = reason
 
