@@ -535,8 +535,9 @@ class Partition:
 
     Attributes:
         group: The number of the group.
-        token_first: The lowest key token in the partition.
-        token_last: The highest key token in the partition.
+        token_first: The lowest token in the partition. A token is the 64-bit hash of a key, or of
+            the key's `{tag}` if it has one.
+        token_last: The highest token in the partition.
         leader: The leader's address; empty if it is unknown.
         replicas: The addresses of the nodes that hold the partition.
     """

@@ -48,9 +48,11 @@ def encoding_of(data: bytes) -> str:
 def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
     """Return `path` with a leading ``~`` expanded to the home directory.
 
-    Older releases did not expand ``~``, and may have stored data in a directory with that literal
-    name. If `path` exists there, call `warn` and return `path` unexpanded. A path that starts with
-    ``./~`` is never expanded.
+    Exception: if the unexpanded path exists, such as ``./~/data`` for ``~/data``, call `warn` and
+    return `path` unexpanded. Older releases did not expand ``~``, so they may have stored data in a
+    directory named ``~``.
+
+    A path that starts with ``./~`` is never expanded.
     """
     literal = Path(path)
     if not re.match("~(/|$)", str(path)):

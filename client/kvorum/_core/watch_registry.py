@@ -85,8 +85,8 @@ class WatchRegistry:
     def begin(self, creates: Sequence[WatchCreate], now: float) -> Reader:
         """Start a watch and return its event buffer.
 
-        `creates` has one `WatchCreate` request per group, each with a start revision. Raises `Busy`
-        if the client has too many watches, and `LimitExceeded`.
+        `creates` has one `WatchCreate` request per Raft group, each with a start revision. Raise
+        `LimitExceeded` if a request is too large. Raise `Busy` if the client has too many watches.
         """
         if (size := max(create.ByteSize() for create in creates)) > REQUEST_BYTES_MAX:
             raise too_large("watch", size)
@@ -147,12 +147,12 @@ class WatchRegistry:
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """Move the watch subscription `feed` away from a node that lags behind the leader. The
-        subscription is cancelled there and queued for another node. The lagging node is avoided for
-        a while.
+        """Cancel the watch subscription `feed` on a node that lags behind the leader. The next call
+        to `flush` looks for another node on which to resume the subscription.
         """
         stream = feed.carrier
         if stream is not None:
+            # Avoid the lagging node for a while.
             stream.rejected_until[feed.group] = now + AVOID_SECONDS * self._jitter()
             stream.release(feed)
             self._wait(feed)
@@ -174,12 +174,13 @@ class WatchRegistry:
         """Return the revision from which to resume a watch, for each Raft group.
 
         `reader` is the watch's event buffer. A new watch that starts at these revisions misses no
-        event. The new watch repeats the most recently delivered event, unless the application has
-        already requested the next one.
+        event, but may repeat events that the application has already received.
         """
         self._apply_progress(reader)
         places = {feed.group: feed.revision for feed in reader.feeds}
         for feed in reader.feeds:
+            # The most recently delivered event is repeated, because the application may still be
+            # processing it. It counts as processed once the application requests the next event.
             if feed.read < feed.received or feed is reader.last_feed:
                 places[feed.group] = feed.read_revision
         return places
@@ -220,7 +221,9 @@ class WatchRegistry:
         return min(wakes, default=None)
 
     def flush(self, now: float) -> Iterator[tuple[Link, bytes]]:
-        """Yield the serialized watch messages to send now, combining the requests for each node."""
+        """Yield the pending watch requests, such as creations and cancellations, as pairs of a
+        connection and the bytes to send on it. One pair can contain several requests.
+        """
         self._place(now)
         for stream in self._streams.values():
             link = stream.link

@@ -269,7 +269,8 @@ class Caller:
         there is one, otherwise the first error.
 
         If only some writes succeeded, raise `UnknownOutcome` instead of `Unavailable` or
-        `DeadlineExceeded`. Set `has_written` if an earlier batch of the same operation succeeded.
+        `DeadlineExceeded`. The caller passes `has_written=True` if writes of the same operation
+        have already succeeded before `calls`.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]

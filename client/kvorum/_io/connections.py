@@ -27,11 +27,9 @@ CLOSING_SECONDS = 0.5
 
 class Connections:
     """Manages a client's connections to the nodes, and the DNS lookups that find those nodes.
-    Requests and watches use separate connections.
 
-    One `Pump` performs the I/O for requests, and another one for watches.
-
-    If their event loop is closed, they are recreated on the next one.
+    Requests and watches use separate connections. If the event loop is closed and the client is
+    then used in another event loop, new connections are opened.
     """
 
     def __init__(

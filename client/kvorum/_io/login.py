@@ -86,20 +86,20 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait until any of this client's concurrent login attempts finishes. If necessary, first
-        start an attempt at the node at `address`.
+        """Start a login at the node at `address`, or share a login that is already in flight. Wait
+        until any login of this client finishes.
 
-        Return the result of `_log_in` for `address` if that attempt has finished. Otherwise return
-        None. Raise `StreamBroken` if that attempt failed, or if any node rejected the password.
+        Usually return None, and the caller must then check whether a token has been stored. If the
+        node at `address` issues no token, for example because auth is disabled, return the
+        credentials to send instead.
 
-        `wait_until` is an event loop time. It limits the wait if only attempts at other nodes are
-        in flight.
+        Raise `StreamBroken` if the login at `address` failed, or if any node rejected the password.
         """
         logins = self._logins_in_flight()
         wait_seconds = wait_until - asyncio.get_running_loop().time()
         # Concurrent connections share their logins, because a token from one node is valid at all
-        # nodes. Until `wait_until`, rely on a login in flight at another node. Do not rely on it if
-        # no token is expected, for example because auth is disabled.
+        # nodes. Until the event loop time `wait_until`, rely on a login in flight at another node.
+        # Do not rely on it if no token is expected, for example because auth is disabled.
         if address not in logins and (not logins or wait_seconds <= 0 or not self._expects_token):
             logins[address] = asyncio.ensure_future(self._log_in(address, dial))
             logins[address].add_done_callback(_retrieve)  # the waiter may have been cancelled
@@ -116,9 +116,7 @@ class Login:
         return own.result() if own is not None and own.done() and not own.cancelled() else None
 
     def _logins_in_flight(self) -> dict[str, "asyncio.Task[str | None]"]:
-        """Return the unfinished login tasks of the running event loop, by node address. Forget all
-        other login tasks.
-        """
+        """Return the unfinished login tasks of the running event loop, by node address."""
         loop = asyncio.get_running_loop()
         self._logins = {
             address: task

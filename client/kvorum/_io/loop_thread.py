@@ -114,11 +114,10 @@ class LoopCall(Generic[T]):
         self._callbacks.put(None)
 
     def run_callbacks(self) -> None:
-        """Wait briefly for a callback that `delegate` has queued, and run it in the current thread.
+        """Run the next queued application callback in the current thread. If none is queued, wait
+        briefly for one.
 
-        The application's thread calls this while it waits for the coroutine. The method returns
-        after one callback, after a timeout, or when the coroutine finishes. The caller must
-        therefore check whether the coroutine has finished.
+        A thread that is blocked in a `Client` method calls this repeatedly until `is_over` is true.
         """
         with suppress(Empty):
             callback = self._callbacks.get(timeout=WAIT_SECONDS)
@@ -128,12 +127,11 @@ class LoopCall(Generic[T]):
                 callback()
 
     def wait_to_settle(self) -> None:
-        """Block briefly while the event loop cancels or undoes this call.
-
-        The application's thread calls this after an interrupt such as Ctrl-C. If a callback is
-        queued for that thread, discard the callback without running it.
+        """Block briefly to give the event loop time to clean up after an interrupted `Client`
+        method, for example after Ctrl-C. The caller must repeat this until `is_settled` is true.
         """
         with suppress(Empty):
+            # If this returns an application callback, discard it, because the call was abandoned.
             self._callbacks.get(timeout=WAIT_SECONDS)
 
     def delegate(self, callback: Callable[[], None]) -> None:
@@ -181,8 +179,8 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
     """Wrap the callback `function` so that it runs in the application thread that called the
     blocking `Client`.
 
-    The wrapper is a coroutine function, even if `function` is not. An SDK method that accepts a
-    callback may receive this wrapper, so the method must be written to await an awaitable result.
+    The wrapper is a coroutine function, even if `function` is not. Every SDK method that accepts a
+    callback must therefore support async callbacks.
     """
 
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -305,8 +303,11 @@ class LoopThread:
             raise
 
     def call(self, work: Work[T], undo: Work[object] | None = None) -> LoopCall[T]:
-        """Create a `LoopCall` that will run the coroutine function `work` in this event loop, but
-        do not start it. `undo` reverts the effect of `work` if the calling thread is interrupted.
+        """Return a handle with which a thread can start, wait for or abandon the coroutine function
+        `work` in this event loop.
+
+        `undo` runs if `work` succeeds but the handle is abandoned, for example after Ctrl-C. A
+        typical `undo` releases a lock that `work` has acquired.
         """
         return LoopCall(self, work, undo)
 

@@ -9,7 +9,7 @@ D = TypeVar("D")
 
 
 class KeyDict(dict[bytes, V]):
-    """A dict with `bytes` keys that can also be looked up as `str`, as everywhere in this library.
+    """A dict with `bytes` keys. Lookups also accept `str`, so `d["a"]` is the same as `d[b"a"]`.
 
     Returned by `AsyncClient.get_many` and `AsyncClient.put_many`; do not construct it directly.
     """

@@ -55,7 +55,7 @@ class Lease:
 
     @property
     def id(self) -> int:
-        """The id of the lease, as in `Item.lease`; 0 before the lease is entered."""
+        """The id of the lease, as in `Item.lease`. It is 0 until the `async with` block starts."""
         return self._id
 
     def __index__(self) -> int:
@@ -119,9 +119,10 @@ class Lease:
             await wait_for_key_deletion(caller, self._id, groups, caller.seconds(None))
 
     def _end(self) -> list[KeptAliveLease]:
-        """Mark this `Lease` as ended, so that it can no longer be attached to keys. Return a list
-        with one renewal record for each partition that has the lease. The caller must revoke the
-        lease in those partitions.
+        """Close this `Lease`, so that no more keys can be attached to it.
+
+        Return one `KeptAliveLease` for each partition in which the lease was granted. The caller
+        must revoke these.
         """
         self._is_open = False
         while self._unconfirmed:
@@ -211,20 +212,20 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Create the lease `lease` in the partition `group`, unless it already exists there.
-
-    A `Lease` object is created in each partition only when a key there first needs it. Do nothing
-    if `lease` is None or an integer id, because the application itself grants leases that it passes
-    by id.
+    """Grant `lease` in the partition `group` if it is a `Lease` object that has not been granted
+    there yet. Do nothing if `lease` is None or an integer id.
     """
     original = asynchronous(lease)
+    # An integer id refers to a lease that the application has already granted.
     if isinstance(original, Lease):
         await original._grant_in(group)
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """Ensure that the partition `group` has every lease that the puts in `txn` use. Grant each
-    `Lease` object that does not exist there yet.
+    """Grant the `Lease` objects that the puts in `txn` use, so that those leases exist in the
+    partition `group` before `txn` runs there.
+
+    Each partition keeps its own copy of a lease. Existing copies are left unchanged.
     """
     for operation in (*txn.then, *txn.otherwise):
         match operation:

@@ -69,8 +69,8 @@ class LeaseMethods(KeyValue):
         A lease from `grant_lease` has a copy in every partition. If one copy has expired or was
         revoked, this method revokes the other copies.
 
-        This check is skipped for ids of `2**53` and above. The SDK uses those ids for `Lease`
-        objects and locks, whose leases exist in only some partitions.
+        Ids of `2**53` and above are meant for `Lease` objects and locks. This method never revokes
+        a lease with such an id.
 
         Args:
             lease: The id of the lease.
@@ -112,16 +112,17 @@ class LeaseMethods(KeyValue):
     async def revoke_lease(self, lease: int, *, timeout: Duration | None = None) -> int:
         """Revoke a lease and delete its keys.
 
-        Keys are deleted in later steps if a transaction or a backup has locked them, or if the
-        lease has thousands of keys. The call waits for these steps. If `timeout` passes first, it
-        returns normally, and the cluster still deletes the remaining keys.
+        Keys are usually deleted immediately. Some deletions are delayed if the lease has thousands
+        of keys, or if a transaction or a backup has locked a key. This method waits for the delayed
+        deletions. If `timeout` passes first, it returns normally, and the cluster still deletes the
+        remaining keys.
 
         Args:
             lease: The id of the lease.
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The number of keys that were deleted in the first step.
+            The number of keys that were deleted immediately. Delayed deletions are not counted.
 
         Raises:
             LeaseNotFound: No partition has the lease.
@@ -156,9 +157,10 @@ class LeaseMethods(KeyValue):
 
         Args:
             lease: The id of the lease.
-            of_key: Read the lease only in this key's partition, and omit its keys. Use this for the
-                remaining time of an `Item`: keys with a `ttl` in different partitions can have
-                unrelated leases with the same id.
+            of_key: Look up the lease only in this key's partition. The result then lists no keys.
+                For a key that was written with a `ttl`, call
+                `lease_info(item.lease, of_key=item.key)`, because another partition may use the
+                same id for an unrelated lease.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -305,11 +307,11 @@ class _Broadcast:
         """Return whether the lease with the id `lease` must exist in every partition. This is true
         only for leases created by `grant_lease`.
 
-        The lease of a `Lease` object or of a put with a TTL exists only where it is used. `groups`
-        are the partitions in which the lease is known to exist.
+        `groups` lists partitions that have the lease. One of them may be queried to find out how
+        the lease was created.
         """
         if lease >= MANAGED_LEASE_MIN:
-            return False
+            return False  # the lease of a `Lease` object or a lock exists only where it is used
         query = Query()
         query.lease.lease = lease
         route = self._caller.dispatcher.route(min(groups))

@@ -134,8 +134,8 @@ class LeaseKeeper:
         requests finish or the leases have expired. Cancelling the wait does not cancel the
         revocations.
 
-        A Raft group may confirm a revocation before it has deleted all keys attached to the lease.
-        Return the groups that did so.
+        Return the Raft groups that have confirmed the revocation but are still deleting the
+        attached keys.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
         if not (revoking := self.drop(kept_leases)):

@@ -116,10 +116,10 @@ class Renewals:
         """Return the leases to renew now, and mark their renewals as in flight.
 
         These leases are not returned again until `answered` or `failed` is called for them.
-
-        This method scans all leases, but it runs only a few times within the shortest TTL. In
-        exchange, `keep` and `drop` take constant time, which matters because every lock calls them.
         """
+        # Scanning all leases is acceptable, because it happens only a few times within the shortest
+        # TTL. A sorted structure would slow down `keep` and `drop`, which run whenever a lock is
+        # acquired or released.
         due = [kept_lease for kept_lease in self._kept if kept_lease.is_due(now)]
         for kept_lease in due:
             kept_lease.is_renewing = True

@@ -34,9 +34,11 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """An extra read that completes a txn result which the node truncated. The field `result` holds
-    the truncated data. The field `query` reads the same keys again, at the revision that the txn
-    saw.
+    """A read of a txn that must be repeated, because the node returned an incomplete result.
+
+    Attributes:
+        query: Reads the same keys again, at the revision that the txn saw.
+        result: The incomplete result, which the response to `query` overwrites.
     """
 
     query: wire.Query
@@ -52,10 +54,11 @@ async def complete_reads(
     deadline: float,
     bytes_max: int | None = None,
 ) -> None:
-    """Complete the read results that a node truncated in `response`, the response to a txn.
+    """Fetch the results that are missing from a txn's response, by sending extra read requests.
 
-    This applies to operations that get one key or count the keys in a range. If a count cannot be
-    completed, its result stays marked as truncated and no error is raised.
+    When a response reaches its size limit, the node may omit the value of a get or stop counting
+    the keys in a range. This function repeats those reads at the revision that the txn saw. If a
+    count cannot be repeated, its result stays marked as truncated and no error is raised.
 
     Args:
         caller: The object that sends the client's requests.
@@ -66,8 +69,8 @@ async def complete_reads(
         bytes_max: The maximum size of the completed response.
 
     Raises:
-        UnknownOutcome: A get could not be completed, and the txn changed a key.
-        KvorumError: A get could not be completed, and the txn changed nothing.
+        UnknownOutcome: A missing value could not be fetched, and the txn changed a key.
+        KvorumError: A missing value could not be fetched, and the txn changed nothing.
     """
     steps = list(_executed(txn, response))
     truncated = list(_truncated(steps))
@@ -167,14 +170,14 @@ def _writes(steps: Sequence[tuple[wire.Operation, wire.Result]]) -> Iterator[_Wr
 def _revision_seen(
     read: wire.Range, position: int, writes: Sequence[_Write], txn_revision: int
 ) -> int:
-    """Return the revision that holds the data that the operation `read` saw inside a txn. The
-    client uses that revision to fetch a truncated result again.
+    """Return the revision at which to repeat `read`, an operation of a txn, to get the same data.
 
-    `position` is the index of `read` in the txn. `writes` are the changes that the txn made.
-    `txn_revision` is the revision in the txn's response.
+    `position` is the index of `read` in the txn, and `writes` are the txn's changes. The result
+    depends on when the txn wrote the keys that `read` covers:
 
-    Return 0 if the txn changed the keys of `read` both before and after reading them, because no
-    revision holds that intermediate state.
+    - never, or only before `read`: `txn_revision`, the revision in the txn's response;
+    - only after `read`: `txn_revision - 1`;
+    - both before and after `read`: 0, because no revision has that data.
     """
     if not writes:
         return txn_revision

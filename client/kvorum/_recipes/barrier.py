@@ -210,9 +210,8 @@ class DoubleBarrier:
     async def _admit(self, parties: list[bytes], contender: Contender) -> None:
         """Let the clients whose keys are listed in `parties` pass this barrier.
 
-        Each waiting client watches its own key, and passes when the value is no longer empty. This
-        method sets all of these keys in one txn. The value is the fencing token of `contender`,
-        this client's entry at the barrier.
+        Each waiting client watches its own key, so this method writes a non-empty value to all of
+        these keys in one txn. `contender` is this client's entry at the barrier.
         """
         batch = CommandBatch()
         txn = batch.submissions.add().txn
@@ -220,6 +219,7 @@ class DoubleBarrier:
             waits = txn.compares.add()
             waits.key, waits.version = key, 1
             put = txn.success.add().put
+            # The value is the round number. This client's token is unique, so it serves as one.
             put.key, put.value, put.ignore_lease = key, b"%x" % contender.token, True
 
         async def write() -> None:
@@ -264,9 +264,11 @@ class DoubleBarrier:
 def complete(state: Mirror, own: bytes, parties: int) -> list[bytes]:
     """Return the keys of the clients that this client must now release from a barrier.
 
-    `state` has the barrier's keys, which sort in order of arrival. A key with an empty value
-    belongs to a waiting client. If this client's key, `own`, is the last of the first `parties`
-    waiting keys, return those keys. Otherwise return an empty list.
+    The barrier opens when `parties` clients are waiting. The client whose arrival reaches that
+    number releases all of them, including itself. For every other client, the result is empty.
+
+    `own` is this client's key. `state` has all keys of the barrier, which sort in order of arrival.
+    A key with an empty value belongs to a waiting client.
 
     >>> complete(Mirror({b"1": b"1", b"2": b"", b"3": b"", b"4": b""}), b"3", 2)
     [b'2', b'3']

@@ -92,14 +92,11 @@ class Counter:
                 stripe = self._client.caller.environment.randomness.choice(self._stripes)
                 await self._client.increment(stripe, by, timeout=timeout)
 
+    # Cached so that all tasks share one `Lock` object. The tasks then take turns within this
+    # process, and only one of them at a time requests the lock from the cluster.
     @cached_property
     def _lock(self) -> Lock:
-        """The distributed lock that protects each update of this counter, if the counter's mode is
-        "pessimistic".
-
-        All tasks that use this counter share it, so that only one of them is in the cluster's wait
-        queue.
-        """
+        """The distributed lock that protects each update of this counter in "pessimistic" mode."""
         prefix = self._client.prefix_of("lock", self._name)
         queue = WaitQueue(self._client, prefix, [prefix])
         return Lock(self._client, queue, f"the lock {self._name!r}")

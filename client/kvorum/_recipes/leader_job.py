@@ -75,10 +75,11 @@ def _ungrouped(error: BaseException) -> list[BaseException]:
 
 
 def interrupt_behind(error: BaseException) -> BaseException | None:
-    """Return the `KeyboardInterrupt` or `SystemExit` in the `__context__` chain of `error`, or None
-    if there is none.
+    """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when `error` was
+    raised, or None.
 
-    Always return None if `error` itself reports neither a cluster outage nor a lost lease.
+    Only errors that report a cluster outage or a lost lease are examined. Those errors would
+    otherwise restart a job that the user has tried to stop.
     """
     context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):

@@ -55,11 +55,11 @@ class Presence:
 
     @property
     def token(self) -> int:
-        """The number that identifies this member in `Party.members`. It changes when the client
-        rejoins after its lease has expired.
+        """The number that identifies this client in the group's member list, `Party.members`. The
+        number changes when the client rejoins after its lease has expired.
 
         Raises:
-            InvalidRequest: The presence is used outside its `async with` block.
+            InvalidRequest: This property is read outside the `async with party.join()` block.
         """
         return self._taken().token
 

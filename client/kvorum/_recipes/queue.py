@@ -73,11 +73,15 @@ class Taken(NamedTuple):
 class Keys:
     """The names of the keys in which a job queue stores its state, under the queue's prefix.
 
-    line/consumer/<token>    leased    a waiting consumer
-    line/held/<job>          leased    a consumer is working on the job
-    line/job/<job>                     an unfinished job
-    payload/<job>                      the job's value; outside the watched range
-    deliveries/<job>                   the number of times the job was claimed
+    Key                   Meaning
+    line/consumer/<id>    A consumer is waiting for a job.
+    line/held/<job>       A consumer is working on the job.
+    line/job/<job>        The job is unfinished.
+    payload/<job>         Stores the job's value.
+    deliveries/<job>      Stores the number of times the job was claimed.
+
+    Consumers watch only the keys under `line/`. The first two kinds of keys are attached to the
+    consumer's lease, so they are deleted if the consumer dies.
     """
 
     def __init__(self, prefix: RecipeKey) -> None:
@@ -90,14 +94,14 @@ class Keys:
 
 
 def match(lines: Iterable[bytes], consumer: bytes) -> tuple[bytes, list[bytes]]:
-    """Return the id of the job that one waiting consumer of a job queue should claim. Also return
+    """Choose the job that a waiting consumer should claim: the k-th consumer in a job queue gets
+    the k-th free job.
+
+    `consumer` is the consumer's key. `lines` lists the keys of all waiting consumers, jobs and
+    claims, as in the example.
+
+    Return `(job_id, ahead)`. `job_id` is `b""` if no job is left for this consumer. `ahead` lists
     the keys of the consumers that have waited longer.
-
-    `consumer` is the key under which that consumer is registered.
-
-    `lines` has the queue's keys for waiting consumers, jobs and claims on jobs.
-
-    The k-th waiting consumer gets the k-th free job. The job is empty if there are too few jobs.
 
     >>> lines = b"consumer/3 consumer/5 consumer/7 held/1 job/1 job/2 job/4".split()
     >>> match(lines, b"consumer/5"), match(lines, b"consumer/7")
@@ -281,7 +285,8 @@ class Queue:
 
         Args:
             values: The payloads.
-            timeout: The deadline for each step of 16,384 jobs, in seconds.
+            timeout: The deadline in seconds. Jobs are sent in batches of up to 16,384, and the
+                deadline applies to each batch separately.
 
         Returns:
             The ids of the jobs.

@@ -46,11 +46,10 @@ class WaitQueue:
         self, *, ttl_ms: int, value: bytes = b"", begin: Begin | None = None
     ) -> Contender | None:
         """Join this wait queue, and wait until this client holds the lock or a semaphore permit.
-
         Return this client's entry in the queue.
 
-        `begin` is a callback that starts the caller's timeout. It is called when the client has to
-        wait. Pass None to leave the queue and return None instead of waiting.
+        If the client has to wait, call `begin()` first, so that the caller can start a timeout. If
+        `begin` is None, never wait: return None if the lock or permit is not free.
 
         If the client loses its lease while waiting, it rejoins at the end of the queue. Raise
         `Unavailable` if the cluster is unreachable. After a failure, the client's key does not
@@ -118,12 +117,11 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until enough of the clients ahead of this one have left the wait queue of a lock or
-        semaphore. Return early if this client loses its lease.
+        """Wait until fewer of the keys in `ahead` remain than the lock or semaphore has permits.
+        Return early if this client loses its lease.
 
-        Enough have left when fewer remain than there are permits. `contender` is this client's
-        entry in the queue, and `ahead` has the keys of the entries in front of it. Only deletions
-        after `revision` count.
+        `contender` is this client's entry in the wait queue. `ahead` has the keys of the clients in
+        front of it, as read at `revision`.
         """
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
@@ -138,10 +136,11 @@ class WaitQueue:
             raise error
 
     async def _read_predecessors(self, contender: Contender) -> tuple[list[bytes], int]:
-        """Return the keys directly ahead of `contender` in the wait queue, and the read's revision.
+        """Read the keys of the clients that are ahead of this client in the queue for a lock or
+        semaphore. Return the nearest of these keys, and the revision of the read.
 
-        `contender` is this client's entry in the queue. If its own key no longer exists, mark the
-        entry as lost. This can happen if the client was paused until its lease expired.
+        `contender` is this client's entry in the queue. Mark it as lost if its key no longer
+        exists, for example because its lease has expired.
         """
         caller = self._client.caller
         route = caller.dispatcher.route(contender.kept_lease.group)

@@ -20,12 +20,13 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: Duration | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Apply a timeout to an `async with` block that waits for a lock or similar object.
+    """Limit how long an `async with` block waits for other clients, for example for a lock.
 
-    The timer starts only when the block calls the function that this context manager yields. Raise
-    `error` if the block still runs `timeout` seconds later.
+    Yield a function that starts the timer. The block must call that function when it finds that it
+    has to wait. Raise `error` if the block still runs `timeout` seconds later. A `timeout` of None
+    means no limit.
 
-    A `timeout` of None means no limit.
+    `message` describes the wait in the error text, for example "no job arrived in 'mail'".
     """
     seconds = None if timeout is None else as_timeout(timeout)
     try:

@@ -241,10 +241,12 @@ class Coordinator:
 
 
 def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
-    """Convert one Raft group's protobuf status report for a transaction to the public
-    `TransactionInfo` class.
+    """Convert a transaction's protobuf status `part`, as reported by the Raft group `group`, to the
+    public `TransactionInfo` class.
 
-    `log_time` is the current time of the group that decides the transaction.
+    `log_time` is used to compute the time until the transaction expires. It must be the current
+    time in milliseconds on the clock of the transaction's primary group, which may differ from
+    `group`.
     """
     identity = part.transaction
     is_decided = part.outcome != PENDING

@@ -50,11 +50,12 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request that locks the keys that a transaction has read in one Raft group.
+    """Return a request that locks the keys that a transaction has read in one Raft group, so that
+    the next attempt can read them without conflicts.
 
-    `part` has the transaction's reads and writes in that group; the writes are ignored. The request
-    succeeds even if values have changed since the transaction read them. It fails if the number of
-    keys in a range has changed since then. A single key counts as a range.
+    `part` lists those reads. The request succeeds even if values have changed since they were read.
+    It fails if a key that was read has appeared or disappeared, or if a scanned range now has a
+    different number of keys.
     """
     # A node validates a range by its revision and by its number of keys. The maximum revision
     # disables the first check, but the second check always runs.

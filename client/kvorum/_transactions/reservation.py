@@ -44,11 +44,11 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction reads exactly the keys that this object has reserved for
-        reading. Return False if the transaction reads nothing.
+        """Return whether a transaction's latest attempt has read the same keys as the earlier
+        attempt for which this reservation was made. Return False if the latest attempt has read
+        nothing.
 
-        `parts` maps each Raft group to the transaction's reads and writes. Only the reads are
-        compared.
+        `parts` maps each Raft group to the reads and writes of the latest attempt.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)

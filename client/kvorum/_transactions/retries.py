@@ -58,10 +58,11 @@ class Retries:
         """Wait before retrying a transaction that failed with `error`. Return whether there is time
         for another attempt.
 
-        Either sleep for a random delay, or wait until the cluster has reserved the transaction's
-        keys. A reservation makes competing transactions wait.
+        After the first few failures, sleep for a random delay. After further failures, try to
+        reserve the keys in `parts` instead, so that competing transactions have to wait.
 
-        `parts` is what the failed attempt has read and written, if it got as far as the commit.
+        `parts` has the reads and writes of the failed attempt. It is empty if the attempt failed
+        before its commit.
         """
         loop = asyncio.get_running_loop()
         elapsed = loop.time() - self._started_at
@@ -89,18 +90,18 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the next retry should keep this transaction's reservation of its keys.
+        """Return whether the keys that were reserved for this transaction still suit its next
+        retry. If not, the caller must make a new reservation.
 
-        A reservation makes competing transactions wait. `parts` has the reads and writes of the
-        attempt that just failed. Keep the reservation if that attempt used exactly the reserved
-        keys. If only the written keys differ, keep it up to `MISMATCHES_MAX` times.
+        `parts` has the reads and writes of the attempt that just failed.
         """
         if self._reservation is None:
             return False
         if self._reservation.is_for(parts):
             return True
         # The written keys may depend on the values read, such as "order/<counter>". Competitors
-        # that are about to yield can lock those for a moment.
+        # that are about to yield can lock those for a moment. Therefore, tolerate a few attempts
+        # that read the reserved keys but write other keys.
         self._mismatches += 1
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 

@@ -34,8 +34,8 @@ async def new_identity(
     the event loop time `deadline`, but is never in the past and at most `LIFETIME_SECONDS_MAX` from
     now.
 
-    The id also contains a random number that starts with `ticket`. If the transaction has reserved
-    its keys, `ticket` identifies that reservation.
+    `ticket` is the id of the transaction's entry in the nodes' lock queues, or empty if there is no
+    such entry. The id's `number` field consists of the bytes of `ticket` followed by random bytes.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))
@@ -91,9 +91,12 @@ async def send_round(caller: Caller, messages: Mapping[int, Submission], timeout
 def _effective_error(call: Request, failure: KvorumError) -> KvorumError:
     """Return the error to report for a transaction's request `call`, which failed with `failure`.
 
-    Return `failure` itself, unless an earlier attempt to send the request may have been applied. In
-    that case, `TransactionAborted` for a commit request becomes `UnknownOutcome`, and `Locked` for
-    a prepare request becomes `MaybePrepared`.
+    This is usually `failure` itself. If the request was sent more than once, an earlier copy may
+    have succeeded, so two errors are replaced:
+
+    - `TransactionAborted` becomes `UnknownOutcome` if an earlier copy may have committed.
+    - `Locked` becomes `MaybePrepared` if an earlier copy may have prepared the transaction, which
+      would then hold locks.
     """
     if not (isinstance(call, CommandCall) and call.maybe_applied):
         return failure

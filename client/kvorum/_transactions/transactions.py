@@ -459,8 +459,8 @@ class TransactionMethods(KeyValue):
         """Create a serializable transaction over keys in any partitions.
 
         Writes are buffered and committed atomically when the `async with` block ends. An exception
-        in the block discards them. The errors below are raised at the end of the block. After all
-        except `UnknownOutcome`, nothing was written and the transaction can be retried;
+        in the block discards them. The errors below are raised at the end of the block. Unless the
+        error is `UnknownOutcome`, nothing was written and the transaction can be retried;
         `run_transaction` does that automatically.
 
         Args:

@@ -175,10 +175,10 @@ class Stream(asyncio.Protocol):
         return frame
 
     def deliver_to(self, callback: Callable[[bytes], None] | None) -> None:
-        """Pass each frame to `callback` as soon as it arrives; None disables this.
+        """Pass each frame to `callback` as soon as it arrives. Pass None to remove the callback.
 
-        Meanwhile, ``read`` waits for the end of the stream. If `callback` raises an exception,
-        delivery stops and ``read`` raises it.
+        While a callback is set, ``read`` returns no frames and waits for the end of the stream. If
+        `callback` raises an exception, delivery stops and ``read`` raises that exception.
         """
         self._callback = callback
         if self._frames:
@@ -323,8 +323,8 @@ class Stream(asyncio.Protocol):
             self._transport.close()
 
     def _consume_preamble(self) -> bool:
-        """Remove the fixed bytes that a node sends first from the receive buffer, and return
-        whether all of them have arrived. Abort the connection if the server sent something else.
+        """Remove the server's fixed greeting (the preamble) from the receive buffer. Return whether
+        the whole greeting has arrived. Abort the connection if the server sent something else.
         """
         preamble, received = self._preamble, self._received
         if received.startswith(TLS_RECORDS):

@@ -12,9 +12,10 @@ TICKET_BYTES = 8
 
 
 def ticket_of(number: bytes) -> bytes:
-    """Return the leading bytes of a transaction ID, which identify the transaction's key
-    reservation. After repeated conflicts, a transaction reserves its keys so that competing
-    transactions wait.
+    """Return the ticket of a transaction, which is the first `TICKET_BYTES` bytes of its `number`.
+
+    A ticket identifies the transaction's entry in a node's lock queue. A retry has a new number,
+    but can reuse the ticket to keep its position in that queue.
     """
     return number[:TICKET_BYTES]
 
