@@ -281,8 +281,8 @@ class Caller:
         # Subclasses such as Busy and DiskFull keep their type, because it selects the remedy.
         if is_partial and type(error) in (Unavailable, DeadlineExceeded):
             raise partly_applied(
-                f"the {call.request} request was split into several commands and was applied only "
-                "in part",
+                f"the {call.request} request was split into several commands and only some of them "
+                "were applied, so check which keys have changed before you retry",
                 error,
             ) from error
         raise error

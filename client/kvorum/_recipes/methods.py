@@ -160,7 +160,10 @@ class RecipeMethods(KeyValue):
         """
         if first is not None:
             if start is not None:
-                raise TypeError("view() got multiple values for argument 'start'")
+                raise TypeError(
+                    "view() got multiple values for argument 'start'; pass the first key either "
+                    "as the first positional argument or as start=, not both"
+                )
             if end is None:
                 warn_application(
                     "view(KEY) copies every key from KEY on; pass key= for one key, prefix= for "
