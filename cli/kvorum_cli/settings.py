@@ -453,7 +453,9 @@ class Seconds(_FloatType):
 
 
 class Command(click.Command):
-    """A command with global options and examples."""
+    """A click command that also accepts the CLI's global options and shows usage examples in its
+    ``--help`` output.
+    """
 
     def __init__(self, *args: Any, examples: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

@@ -212,10 +212,13 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Return a property for a blocking wrapper that reads the asyncio object's property `of`.
+    """Return a property that exposes a property of an asyncio class on its blocking wrapper.
 
-    `of` is read in the application's thread, so it must not modify anything or wait. If `twin` is
-    given, the property's value is wrapped in that blocking wrapper class.
+    The argument `of` is the original property. Its getter must not modify anything or wait, because
+    it runs in the application's thread.
+
+    If the property's value is itself an asyncio object, pass the wrapper class for that value as
+    `twin`.
     """
 
     def read(self: Blocking[Any]) -> Any:

@@ -285,9 +285,10 @@ def restore(
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node.
 
-    To restore onto several machines, run this command with --name on each of them. Run
-    'date +%s%6N' once, and pass that number as --revision-min on every machine. Without
-    --revision-min, clusters restored from the same file issue the same fencing tokens.
+    To restore onto several machines, run this command with --name on each of them. Also pass
+    the same --revision-min on each: the current time in microseconds, from 'date +%s%6N'. That
+    number is higher than any earlier revision. Without it, a second restore of FILE would reuse the
+    fencing tokens of the first, and a stale lock holder could be accepted as the current one.
     """
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):

@@ -63,7 +63,10 @@ def transaction_row(info: TransactionInfo) -> tuple[str, ...]:
 
 
 def next_step(info: TransactionInfo) -> str:
-    """Describe the next step of an unfinished cross-partition transaction, such as an abort."""
+    """Return a phrase for the user that states what will happen next to an unfinished transaction.
+
+    An example is "group 2 will write and unlock".
+    """
     groups = f"group{'s' * (len(info.groups) > 1)} {' and '.join(map(str, info.groups))}"
     match info.outcome:
         case "committed":

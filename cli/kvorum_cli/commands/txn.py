@@ -85,8 +85,8 @@ def txn(file: str) -> None:
         put retries 1
       end
 
-    A txn may span partitions or exceed the size limits of a single txn, unless it uses a lease, a
-    ttl or a nested txn.
+    A txn that uses a lease, a ttl or a nested txn must stay within one partition and within the
+    size limits of one request. Other txns may span partitions and be larger.
     Exits with 3 when the conditions did not hold and 'else' ran.
     """
     name = "standard input" if file == STANDARD_INPUT else file

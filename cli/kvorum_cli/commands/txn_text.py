@@ -79,7 +79,7 @@ class Word:
 
     @property
     def data(self) -> bytes:
-        """The word's text as bytes, for use as a key or value."""
+        """This token of the ``kvorum txn`` input, encoded as bytes for use as a key or value."""
         return self.text.encode(errors="surrogateescape")
 
 

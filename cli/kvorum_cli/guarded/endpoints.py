@@ -68,10 +68,10 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Refresh the stored member addresses at the start and the end of an `async with` block.
+        """Update this object's list of cluster member addresses from `client`, at the start and at
+        the end of an `async with` block.
 
-        The first refresh runs in the background, as soon as `client` has connected. The second runs
-        only if the first succeeded. An unreachable cluster therefore never delays the block.
+        Neither update makes the caller wait for `client` to connect.
         """
         has_reached = False
 
@@ -81,24 +81,26 @@ class ClusterEndpoints:
                 await self.refresh(client)
                 has_reached = True
 
+        # `refresh` waits until the client has connected, so run it in the background.
         refreshing = asyncio.create_task(first_refresh())
         try:
             yield
         finally:
             refreshing.cancel()
-            if has_reached:
+            if has_reached:  # otherwise `refresh` would wait for an unreachable cluster
                 await self.refresh(client)
 
     @asynccontextmanager
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter the context manager `taking`, and yield the lock or queue job that it acquires.
+        """Acquire a lock, leadership or queue job, and then update this object's list of cluster
+        member addresses from `client`.
 
-        Before yielding, refresh the stored addresses of the cluster members from `client`. The
-        members may have changed during a long wait.
+        `taking` is the context manager that acquires the resource. Yield the acquired resource.
         """
         async with self.following(client), taking as held:
+            # The members may have changed during a long wait for the resource.
             await self.refresh(client)
             yield held
 

@@ -114,12 +114,9 @@ class EventCommand:
                 self._send(number)
 
     def _send(self, number: int) -> None:
-        """Send signal `number` to the child process and each of its descendants.
-
-        They are signalled individually, because they share a process group with this process.
-
-        They are stopped first, so that a concurrent fork cannot escape the signal.
-        """
+        """Send signal `number` to the child process and each of its descendants."""
+        # Do not signal the process group, because this process belongs to it too. Suspend the
+        # processes first, so that none can fork a child that misses the signal.
         family: set[int] = set()
         while found := self._processes() - family:
             _send_to(found, signal.SIGSTOP)

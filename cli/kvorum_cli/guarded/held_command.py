@@ -55,10 +55,8 @@ class Schedule(NamedTuple):
 
     @classmethod
     def of(cls, ttl: float) -> Self:
-        """Return the schedule for stopping the user's command before a lease of `ttl` seconds
+        """Return the schedule for stopping a child process before its lease of `ttl` seconds
         expires.
-
-        The times for SIGTERM and SIGKILL are in seconds before the lease's expiry.
         """
         drift = DRIFT_SHARE * ttl
         return cls(
@@ -69,7 +67,7 @@ class Schedule(NamedTuple):
 
     def pause(self, remaining: float) -> float:
         """Return how many seconds to sleep before the next check of a lease with `remaining`
-        seconds left. Return 0 if the child process that depends on the lease must get SIGTERM now.
+        seconds left. Return 0 if the lease is about to expire.
         """
         return max(0.0, min(self.poll_interval, remaining - self.terminate_at))
 
@@ -214,12 +212,12 @@ class HeldCommand:
 
     async def _until_lost(self, held: Held) -> bool:
         """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
-        If the command is still running then, report the loss and return True.
 
-        While waiting, keep extending the deadline at which the watchdog process kills the command.
+        Then return whether the child process that needs `held` is still running. If so, also print
+        a message about the loss.
         """
         while pause := self._schedule.pause(remaining := held.remaining):
-            self._allow(remaining)
+            self._allow(remaining)  # postpone the time at which the watchdog kills the child
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause):
                     await held.lost.wait()

@@ -80,21 +80,22 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Apply terminal job control after a child command was suspended, for example by Ctrl-Z.
+        """Apply shell-style job control after the signal `number` has suspended a child process.
+        `group` is the child's process group.
 
-        `group` is the command's process group, and `number` is the signal that suspended it.
-
-        If the command needs the terminal, move it to the foreground and resume it. Otherwise print
-        `note` and suspend this process group too, so that the shell sees the job as stopped. If
-        there is no shell to resume this process, the command stays stopped.
+        For example, after Ctrl-Z, print the message `note` and suspend the CLI too. When the shell
+        resumes the CLI, resume the child.
         """
+        # SIGTTIN or SIGTTOU means that the child tried to use the terminal from the background. If
+        # the child can be moved to the foreground, it can continue immediately.
         if number in WANTS_TERMINAL and (self.lend(group) or self.has(group)):
             os.killpg(group, signal.SIGCONT)
             return
         had_terminal = self.take_back(group)
         if self._file is None or (number == signal.SIGSTOP and not had_terminal):
-            return
+            return  # no shell would resume the CLI, so only the child stays suspended
         write_note(note)
+        # Suspend the CLI's own process group, so that the shell sees the job as stopped.
         before = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.killpg(0, signal.SIGTSTP)  # blocks until the shell resumes this job
         signal.signal(signal.SIGTSTP, before)

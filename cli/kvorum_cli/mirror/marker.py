@@ -74,14 +74,14 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether ``kvorum mirror`` may ignore the change `entry` when it searches the
-        destination cluster for writes by other clients.
+        """Return whether the key change `entry` in the destination cluster is known not to conflict
+        with ``kvorum mirror``.
 
-        This is the case if the mirror made the change, or if the change's revision has already been
-        searched.
+        A conflict is a write to a copied key by a client other than the mirror.
         """
         return (
-            entry.revision <= self.checked
+            entry.revision <= self.checked  # an earlier check for conflicts included this revision
+            # In the other two cases, the mirror made the change itself.
             or entry.revision in (self.revision, *self.own_revisions)
             or digest(entry.key) == self.large_key
         )
@@ -106,10 +106,11 @@ def digest(data: bytes) -> str:
 
 
 class Markers:
-    """Reads and writes a mirror's bookkeeping keys, one per partition of the destination cluster.
-    Each key records which mirror process wrote to its partition last.
+    """Reads and writes the bookkeeping keys of ``kvorum mirror``, the command that copies keys from
+    a source cluster to a destination cluster.
 
-    This process copies the keys in `scope` from the cluster with the ID `source_id`.
+    The destination has one such key per partition. The key records which mirror process wrote to
+    that partition last.
     """
 
     def __init__(self, destination: Store, scope: Scope, source_id: int) -> None:
@@ -125,21 +126,23 @@ class Markers:
         """The sum of the source's revisions, which the next write records."""
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
-        """Return the record of a mirror's last write to the destination's `partition`, as of
-        `revision` (0 = now).
+        """Return the progress marker that ``kvorum mirror`` stored in `partition` of the
+        destination cluster. Read the marker at `revision`, or at the latest revision if that is 0.
         """
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
-        """Raise Stop if another client has written any of the mirrored keys in the destination
-        cluster. The keys are read as of `revisions`. Writes by earlier runs of this mirror are
-        allowed.
+        """Check that ``kvorum mirror`` can copy keys to the destination cluster without overwriting
+        another client's data. Raise Stop if it cannot.
+
+        `revisions` maps each partition of the destination to the revision at which to read it.
         """
         markers = {}
         for partition, revision in revisions.items():
             marker = await self.read(partition, revision)
             if self.is_claimed and marker.process != self._own.process:
                 raise _taken_over()
+            # A marker with the same origin is from an earlier run, whose writes are allowed.
             markers[partition] = marker = marker if marker.origin == self._own.origin else Marker()
             if marker.source_revision > self.source_revision:
                 raise Stop(
@@ -156,11 +159,11 @@ class Markers:
                 )
 
     async def claim(self, revisions: Revisions) -> None:
-        """Register this process as the only ``kvorum mirror`` that writes these keys to the
-        destination cluster. Any earlier mirror process fails at its next write.
+        """Register this process as the only ``kvorum mirror`` that may write the selected key
+        prefix in the destination cluster. An earlier mirror process fails at its next write.
 
-        `revisions` maps each destination partition to the revision up to which the caller has
-        searched for writes by other clients.
+        `revisions` maps each destination partition to its revision before this call. Writes up to
+        that revision will not be reported as conflicts.
         """
         # Overwrite each partition's marker key. A mirror writes only if that key still has the
         # value that the same mirror stored.
@@ -176,18 +179,19 @@ class Markers:
         self.is_claimed = True
 
     def record_checked(self, revisions: Revisions) -> None:
-        """Record that the destination cluster has been checked for writes by other clients, up to
-        `revisions`.
+        """Record that ``kvorum mirror`` need not check the destination cluster for conflicting
+        writes up to `revisions` (one revision per partition).
+
+        A conflicting write is a change to a copied key by a client other than the mirror.
         """
         for partition, revision in revisions.items():
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether ``kvorum mirror`` may ignore the change `entry` when it searches the
-        destination cluster for writes by other clients.
+        """Return whether the key change `entry` in the destination cluster is known not to conflict
+        with ``kvorum mirror``.
 
-        This is the case if a mirror made the change, or if the change's revision has already been
-        searched.
+        A conflict is a write to a copied key by a client other than the mirror.
         """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -197,14 +201,14 @@ class Markers:
             raise _taken_over()
 
     async def write(self, partition: int, entries: Sequence[Entry], large_key: bytes = b"") -> None:
-        """Write `entries` to `partition` of the destination cluster, in one txn. Raise Stop if
-        another ``kvorum mirror`` process has taken over the destination.
+        """Write the key-value pairs `entries` to `partition` of the destination cluster, in one
+        txn. Raise Stop if another ``kvorum mirror`` process has taken over the destination.
 
-        If a key is too large for a txn, pass it as `large_key` and then write it with `put`. This
-        records in advance that the mirror writes that key. Otherwise the mirror would report the
-        put as a conflicting write by another client.
+        `large_key` announces a key that the caller will write next with `put`, because its value is
+        too large for a txn.
         """
         # The txn also replaces the partition's marker key, and fails if that key was changed.
+        # The marker names `large_key`, so that the later put is not reported as a conflict.
         entry = self._next(partition, large_key)
         revision = await self._destination.write_if(self._written[partition], [*entries, entry])
         if not revision:
@@ -216,8 +220,8 @@ class Markers:
         self._advance(partition, written=[revision])
 
     async def put(self, partition: int, entry: Entry) -> int:
-        """Write `entry` outside a txn to the cluster that ``kvorum mirror`` copies keys to. Return
-        the revision of the write.
+        """Write the key-value pair `entry` to the mirror's destination cluster with a plain put
+        request. Return the revision of the write.
         """
         revision = await self._destination.put(entry)
         # Record the revision, or the mirror would report it as another client's write.

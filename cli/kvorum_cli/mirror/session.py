@@ -74,8 +74,8 @@ class Session:
     async def copy(self, *, overwrite: bool) -> None:
         """Make the mirrored keys in the destination cluster equal to a snapshot of the source.
 
-        Unless `overwrite` is set, raise Stop if another client has written any of these keys in the
-        destination cluster.
+        Raise Stop if this would replace or delete a value that ``kvorum mirror`` did not write.
+        With `overwrite`, existing values are replaced or deleted without this check.
         """
         source, destination, prefix = self._source, self._destination, self._scope.prefix
         before = await destination.revisions(prefix)

@@ -121,8 +121,8 @@ def short_cluster_id(cluster_id: bytes) -> str:
 def headline(status: NodeStatus, *places: str) -> str:
     """Return a summary line with the version, cluster ID, protocol and partition count in `status`.
 
-    The count is omitted if the node does not know the partitions yet. Each string in `places` is
-    appended to the line, after a separator.
+    The count is omitted if the node does not know the partitions yet. Any further arguments are
+    appended to the line as extra fields.
     """
     partitions = len(status.partitions)
     parts = (

@@ -58,7 +58,9 @@ class BackupFile(Protocol):
     """The destination of a backup: any object with a binary `write` method."""
 
     def write(self, data: bytes, /) -> object:
-        """Append all bytes of `data` to the backup file. Partial writes are not allowed."""
+        """Append `data` to the backup file. An implementation must write all of the bytes or raise
+        an exception.
+        """
         ...
 
 
@@ -251,8 +253,6 @@ class _Backup:
         time.
 
         The snapshots are closed when the exit stack `stack` closes.
-
-        Restarts if a partition moves or a leader changes.
         """
         deadline = time.monotonic() + self._step_seconds
         while True:
@@ -268,6 +268,7 @@ class _Backup:
                                 f"({error}); start it again when the moves have finished"
                             ) from None
                         raise
+                    # A partition may have moved or changed its leader. Open all snapshots again.
                     await asyncio.sleep(PAUSE_SECONDS)
                     continue
                 stack.push_async_exit(attempt.pop_all())
@@ -323,7 +324,7 @@ class _Backup:
                 self._write_chunk(chunk, opened.endpoint)
 
     async def _confirm(self, opened: _Opened) -> None:
-        """Report to the node that served `opened` that the backup file is complete."""
+        """Notify the node that sent the snapshot `opened` that the backup file is complete."""
         endpoint, dial = opened.endpoint, self._caller.environment.dial
         request = BackupRequest(group=opened.start.group.group, confirmation=True)
         stream = responses(dial, endpoint, "Cluster/Backup", request.SerializeToString())

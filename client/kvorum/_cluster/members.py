@@ -31,7 +31,7 @@ class MemberMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The members recorded in the catalog.
+            One `Member` for each member of the cluster.
 
         Example::
 

@@ -17,7 +17,8 @@ class PartitionMethods(KeyValue):
             timeout: The deadline in seconds. Defaults to the client's `timeout`.
 
         Returns:
-            The partitions in token order, with the leaders and replicas known to this client.
+            The partitions, with the leaders and replicas known to this client. Each partition holds
+            a range of key hashes, and the result is sorted by the start of that range.
 
         Example::
 

@@ -36,20 +36,20 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Configure the new request queue `route` to spread its stale reads over all replicas,
-        starting at a random node. Do nothing in the "sticky" balancing mode, in which the client
-        keeps reading from one node.
+        """Enable load balancing for `route`, a new queue of reads that any replica may serve. Do
+        nothing if the client's balancing mode is "sticky".
         """
         if self._spreads:
             route.is_spread = True
+            # Start at a random node, so that clients do not all choose the same one.
             route.cursor = int(self._jitter() * (len(self._directory.addresses()) or 1))
 
     def to_dial(self, route: Route, now: float) -> list[Link]:
-        """Return the connections to open so that reads can be spread over the replicas of the Raft
-        group `route.group`.
+        """Return the replicas of the Raft group `route.group` to which the client should connect
+        now.
 
-        The result contains only closed connections. A connection to an unhealthy node is left out
-        until a retry is due.
+        Replicas that are already connected are omitted. So are unhealthy replicas, until a retry is
+        due.
         """
         return [
             link
@@ -82,14 +82,13 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Spread queued reads over the connections in `targets`, so that each has about the same
-        number of requests in flight. Yield each connection, least loaded first.
+        """Divide the reads in the queue `route` among the connections `targets`.
 
-        `route` is the queue. Before each yield, `route.share` is set to the number of reads to send
-        on that connection.
-
-        Ties follow the round-robin order of `links`, the connections to all replicas.
+        Yield one connection at a time, with `route.share` set to the number of reads that the
+        caller must send on it.
         """
+        # `links` has the connections to all replicas, in round-robin order; `targets` is a subset.
+        # Use the least loaded target first. If loads are equal, follow the round-robin order.
         positions = {link: (links.index(link) - route.cursor) % len(links) for link in targets}
         loads = {link: len(link.in_flight) if self._by_load else 0 for link in targets}
         targets = sorted(targets, key=lambda link: (loads[link], positions[link]))

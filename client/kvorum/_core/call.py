@@ -156,10 +156,9 @@ class QueryCall(Call):
     def start_over(self, error: wire.Error) -> None:
         """Prepare to retry this read, which a node rejected because a transaction had locked the
         keys. `error` is the node's error response.
-
-        The retry carries the time at which the first attempt arrived, so that it does not wait for
-        locks that were acquired later.
         """
+        # Include the time of the first rejection in every retry. The node then ignores locks that
+        # were acquired after that time, so new transactions cannot block the read forever.
         if not self.query.asked_at and error.log_time:
             query = wire.Query()
             query.CopyFrom(self.query)  # other calls may share this message
@@ -200,10 +199,9 @@ class CommandCall(Call):
         self.urgent = False
 
     def size(self) -> int:
-        """Return the size of this write request in bytes, when serialized.
-
-        The session id and sequence number are counted only after the request has been encoded.
-        """
+        """Return the size of this write request in bytes, when serialized."""
+        # Before the first send, `encoded` is empty. The size then omits the session ID and the
+        # sequence number, which are added when the request is sent.
         return len(self.encoded) or self.batch.ByteSize()
 
     @property

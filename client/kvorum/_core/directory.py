@@ -95,8 +95,10 @@ class Directory:
         self._may_forget = True
 
     def reset(self) -> None:
-        """Replace every connection with a new, closed one, and restart the DNS lookups. The client
-        calls this after its event loop was closed, because the old connections are then unusable.
+        """Discard all connections, but keep the node addresses, and restart the DNS lookups.
+
+        The client calls this after its event loop was closed, because the old connections are then
+        unusable.
         """
         for link in self._links.values():
             link.state, link.in_flight = LinkState.IDLE, {}

@@ -534,13 +534,16 @@ class Dispatcher:
         return False
 
     def _retry_without_session(self, call: CommandCall) -> bool:
-        """Return whether the write `call` can be resent after its client session has expired.
-        Without that session, the cluster cannot detect a duplicate. A write that may already have
-        been applied therefore fails with `UnknownOutcome`.
+        """Prepare to resend the write `call` after its client session has expired. Return whether
+        the caller should resend it.
+
+        If the write may already have been applied, complete `call` with an `UnknownOutcome` error
+        and return False.
         """
         if call.promise.done():
             return False
         if call.maybe_applied:
+            # Without the session, the cluster cannot detect a duplicate.
             self.pending.fail(call, response_lost(call, "its session has expired"))
             return False
         call.leave_session()
@@ -571,8 +574,6 @@ class Dispatcher:
         """Switch the request queue `route` to another node if its current node is unresponsive.
 
         A node is unresponsive if connecting to it takes too long, or if it has stopped responding.
-        It may only be slow, but the client cannot detect that, and resending the requests is
-        harmless.
         """
         target = route.target
         if target is None:
@@ -587,6 +588,8 @@ class Dispatcher:
         ):
             if not target.suspect:
                 self._log.warning("%s does not respond; trying other nodes", target.address)
+            # The client cannot distinguish a slow node from a failed one. Switching is safe in both
+            # cases, because only requests that are safe to repeat are resent.
             target.mark_suspect(now)
             route.search(now)
             route.requeue(

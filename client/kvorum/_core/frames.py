@@ -83,7 +83,9 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return the contents of each connection's send buffer, as `(connection, bytes)` pairs."""
+        """Return the messages that still have to be sent, as one `(connection, bytes)` pair per
+        node. The messages are not removed from this object.
+        """
         return self._frames.items()
 
 

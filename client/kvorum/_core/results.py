@@ -39,15 +39,17 @@ T_co = TypeVar("T_co", covariant=True)
 class Decoder(Generic[T_co]):
     """Specifies how to convert the protobuf response to one kind of request to a Python result.
 
-    `arm` is the protobuf oneof field that the response must have, and `decode` converts it. With
-    `waits_for_locks`, a request that is rejected as LOCKED is retried until its deadline.
-    Transactions turn this off, because they must release their own locks first. `request` is the
-    name of the request in error messages, if it differs from `arm`.
+    `arm` is the protobuf oneof field that the response must have. `decode` is the conversion
+    function.
     """
 
     arm: str
     decode: Callable[[wire.Result], T_co]
+    # Whether to retry the request until its deadline while another transaction has locked its keys.
+    # Requests of a transaction are not retried in this way, because a transaction must release its
+    # own locks before it waits for other locks.
     waits_for_locks: bool = True
+    # The name that error messages use for the request. If it is empty, they use `arm`.
     request: str = ""
 
 

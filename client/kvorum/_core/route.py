@@ -127,10 +127,10 @@ class Route:
         self.search_at = at
 
     def reset(self) -> None:
-        """Discard the requests queued for this Raft group, and forget which node to send requests
-        to.
+        """Empty this Raft group's request queue, and forget which node to send requests to.
 
-        The client session, which deduplicates retried commands, stays valid.
+        The removed requests get no result or error from this method. The client session, which
+        deduplicates retried commands, stays valid.
         """
         for queue in (self.urgent, self.commands, self.queries):
             queue.clear()
@@ -139,11 +139,8 @@ class Route:
         self.search(0.0)
 
     def confirm(self, link: Link, now: float) -> None:
-        """Record that the node on the connection `link` has served a request for this Raft group.
-
-        If requests are load balanced across the group's replicas, mark the node as healthy.
-        Otherwise make the node the destination of future requests, unless the client already has a
-        confirmed destination.
+        """Record that the node on the connection `link` has served a request for this Raft group,
+        so that the client can choose that node for later requests.
         """
         if self.is_spread:
             link.health.restore(now)
@@ -155,13 +152,17 @@ class Route:
             self.responded_at = now
             self.redirects = self.steps = 0
         elif self.target is None or not self.trusted:
+            # No other node is known to serve this group, so switch to the one that just did.
             self.set_target(link, now, trusted=True)
             self.responded_at = now
             self.steps = 0
 
     def record_log_time(self, link: Link, log_time: int, now: float) -> None:
-        """Store the leader's clock reading, `log_time` (in milliseconds), which arrived on the
-        connection `link`. Do nothing if this Raft group's requests now use a different connection.
+        """Store `log_time`, a timestamp in milliseconds from the Raft leader, so that the client
+        can estimate the leader's clock later.
+
+        `link` is the connection on which the timestamp arrived. Timestamps from any node other than
+        the presumed leader are ignored.
         """
         if link is self.target:
             self.log_time, self.log_time_received_at = log_time, now

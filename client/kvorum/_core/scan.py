@@ -27,15 +27,13 @@ ReadPage = Callable[[int, Query], Awaitable[ScanResult]]
 class Paged(AsyncIterator[T]):
     """An async iterator over items that are fetched in pages.
 
-    The `pages` attribute yields whole pages. The blocking client uses that attribute to fetch many
-    items at a time.
-
-    A page must be safe to iterate outside the event loop's thread, because the blocking client
-    iterates over it in the application's thread.
+    The constructor takes `pages`, an async iterator that yields one page of items at a time.
+    Iterating over a page must not use the event loop, because the blocking client iterates in
+    another thread.
     """
 
     def __init__(self, pages: AsyncIterator[Iterable[T]]) -> None:
-        self.pages = pages
+        self.pages = pages  # the blocking client reads this to fetch many items at a time
         self._items = _each(pages)
 
     def __aiter__(self) -> AsyncIterator[T]:

@@ -60,17 +60,15 @@ class Reader:
         """Settled when there are events to read or the watch has ended."""
 
     def read(self) -> Event | None:
-        """Remove and return the next watch event in `self.taken`, or None if there is none.
-
-        `WatchRegistry.take` moves events there. Each call also marks the event returned by the
-        previous call as processed.
+        """Remove and return the next watch event in `self.taken`, the queue of events that are
+        ready for the application. Return None if that queue is empty.
 
         This method may be called from outside the event loop's thread, but only by one thread at a
         time.
         """
         # Do not call any function here, not even popleft(). Python can run a signal handler after a
         # call. If the handler raised KeyboardInterrupt, a removed event would never be returned.
-        self.last_feed = None
+        self.last_feed = None  # the previous event is processed; a resumed watch need not repeat it
         if not self.taken:
             return None
         feed, event = self.taken[0]
@@ -200,7 +198,8 @@ class NodeFeeds:
         self.probed_at = now
 
     def put(self, feed: Feed) -> None:
-        """Queue a request that asks this node to send the events of the watch subscription `feed`.
+        """Queue a request that asks the remote node to send the events of the watch subscription
+        `feed`.
 
         The events resume after the last one that the subscription received.
         """
@@ -223,16 +222,16 @@ class NodeFeeds:
             self.cancelled.append(feed.number)
 
     def apply_progress(self, feed: Feed) -> None:
-        """Advance the watch subscription `feed` to the latest progress notification.
+        """Advance the watch subscription `feed` to the revision in the remote node's latest
+        progress notification.
 
-        A progress notification reports that this node has sent all events up to some revision, so
-        the subscription can resume after that revision. The notification is ignored if the node
-        sent it before receiving the request that created `feed`.
-
-        This method is called on demand, not for every subscription when a notification arrives. A
-        notification therefore has constant cost.
+        Such a notification reports that the node has sent all events up to that revision. Call this
+        method before reading `feed.revision` or `feed.received_at`.
         """
+        # Subscriptions are updated here and not when a notification arrives, so that the cost of a
+        # notification does not grow with the number of subscriptions.
         notification = self.progress.get(feed.group)
+        # Ignore a notification that the node sent before it received the request for `feed`.
         if notification is not None and feed.number <= notification.newest_watch:
             feed.received_at = self.received_at
             feed.advance(notification.revision)
