@@ -465,7 +465,7 @@ def test_wrong_endpoints_name_the_side_and_the_remedy(real: Server, ours: Server
     for source, destination, phrase in (
         (f"http://{UNREACHABLE}", ours, f"the source is unavailable ({UNREACHABLE}"),
         (real, UNREACHABLE, "the destination is unavailable"),
-        (real.url.removeprefix("http://"), ours, "if it is etcd, write http://"),
+        (real.url.removeprefix("http://"), ours, "give its address as http://"),
         (real.url.replace("http", "https"), ours, "http:// or https://"),
     ):
         assert phrase in check_mirror(source, destination, "--timeout=0.5", code=Exit.UNAVAILABLE)

@@ -74,7 +74,7 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: As) -> None:
             "no user is named 'nemo'; the existing users are: backup, ",
         ),
         (("role", "grant", "nemo", "--everything"), 5, "no role is named 'nemo'"),
-        (("role", "grant", "team"), 2, "give a key or key range, a capability, or a user"),
+        (("role", "grant", "team"), 2, "nothing to grant or revoke: specify keys"),
         (("role", "revoke", "team", "a"), 5, "no grant of exactly this range"),
         (("role", "revoke", "team", "--from", "root"), 5, "'team' has no user 'root'"),
         (("role", "revoke", "team", "--from", "nemo"), 5, "no user is named 'nemo'"),

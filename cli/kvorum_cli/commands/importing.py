@@ -189,7 +189,10 @@ async def _check_limits(client: AsyncClient, spool: Spool) -> None:
             # A node checks both branches of a txn, but without conditions this one never runs.
             await client.txn(otherwise=[Put(entry.key, entry.value, ttl=entry.ttl)])
         except InvalidRequest as error:
-            raise InputError(line, f"key {quoted_key(entry.key)}: {error}") from None
+            raise InputError(
+                line,
+                f"the cluster does not accept the entry for key {quoted_key(entry.key)}: {error}",
+            ) from None
 
 
 def _line_of(numbered: tuple[int, Entry]) -> int:
@@ -265,7 +268,7 @@ class Writer:
         except LeaseNotFound:
             self.expired += 1
         except (InvalidRequest, PermissionDenied) as error:
-            raise type(error)(f"key {quoted_key(entry.key)}: {error}") from None
+            raise type(error)(f"cannot import key {quoted_key(entry.key)}: {error}") from None
         else:
             self.written += 1
 

@@ -190,7 +190,9 @@ def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
         raise InputError(line, f'"{name}" is not valid UTF-8; save the file as UTF-8') from None
     except ValueError:
         raise InputError(
-            line, f'"{name}" is {_shown(text)}, but must be base64 in this entry'
+            line,
+            f'"{name}" is {_shown(text)}, but must be base64 because "{name}_encoding" is '
+            f'"base64"; encode the {name}, or remove "{name}_encoding"',
         ) from None
 
 

@@ -232,9 +232,10 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"cannot remove {name}: it names both a member and the node that will replace it, "
-                f"and at the cluster's feature level ({membership.level}) the two cannot be "
-                "removed separately; raise the level first with 'kvorum cluster level'",
+                f"cannot remove {name}: a member and its pending replacement both have this name, "
+                "and both would be removed; to cancel only the replacement, first raise the "
+                f"cluster's feature level from {membership.level} to at least "
+                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level'",
             )
         await client.remove_member(name)
         return is_expected

@@ -287,7 +287,8 @@ def _permission_arguments(
         read = write = True
     if not (given or read or write or capabilities or users):
         raise click.UsageError(
-            "no permission was specified: give a key or key range, a capability, or a user"
+            "nothing to grant or revoke: specify keys (such as KEY or --prefix), an administrative "
+            "permission (--capability), or a user of the role (--to for grant, --from for revoke)"
         )
     return {**given, "read": read, "write": write, "capabilities": capabilities, "users": users}
 

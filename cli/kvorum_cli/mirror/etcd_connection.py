@@ -183,8 +183,9 @@ class EtcdConnection:
             self._leave(endpoint)
         elif "required revision" in text:
             raise Interrupted(
-                f"the {side.name} no longer has the revision that the mirror was reading; "
-                "the mirror will retry"
+                f"the {side.name} no longer has the revision that the mirror was reading, "
+                "probably because its history was compacted; "
+                "the mirror will retry automatically"
             )
         elif "requested lease not found" in text:
             raise LeaseMissing(line)

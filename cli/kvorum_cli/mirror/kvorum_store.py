@@ -161,13 +161,15 @@ class KvorumStore:
             match error:
                 case kvorum.Compacted() | kvorum.FutureRevision():
                     raise Interrupted(
-                        f"the {side.name} no longer has the revision that the mirror was reading; "
-                        "the mirror will retry"
+                        f"the {side.name} no longer has the revision that the mirror was reading, "
+                        "probably because its history was compacted; "
+                        "the mirror will retry automatically"
                     ) from None
                 case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
                     raise Interrupted(
                         f"the {side.name} is unavailable ({error}); check that it is running, and "
-                        f"check {side.tls_options}; if it is etcd, write http://HOST:PORT"
+                        f"check {side.tls_options}; if the {side.name} is an etcd cluster, "
+                        "give its address as http://HOST:PORT"
                     ) from None
                 case (
                     kvorum.Unavailable()

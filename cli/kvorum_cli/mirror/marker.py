@@ -147,8 +147,8 @@ class Markers:
             if marker.source_revision > self.source_revision:
                 raise Stop(
                     Exit.CONFLICT,
-                    "the source has a lower revision than when it was last copied, so it was "
-                    f"probably emptied or restored; {OVERWRITE}",
+                    "the source cluster has a lower revision than when the mirror last copied it, "
+                    f"so it was probably emptied or restored; {OVERWRITE}",
                 )
         async for entry in self._scope.scan(self._destination, revisions):
             if not markers[partition_in(self._destination, entry.key)].covers(entry):

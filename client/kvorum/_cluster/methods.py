@@ -57,7 +57,7 @@ class ClusterMethods(KeyValue):
             results = await self._reclaim_space({group: revision}, timeout)
             if failures := [f"{one.name}: {one.error}" for one in results if one.error]:
                 raise Unavailable(
-                    "the history was compacted, but not every node returned its disk space "
+                    "the history was compacted, but not every node freed the unused disk space "
                     f"({'; '.join(failures)}); call reclaim_space() to retry"
                 )
         return current
@@ -133,8 +133,8 @@ class ClusterMethods(KeyValue):
         table = await self._caller.table(action, timeout)
         if group is None and len(table.groups) > 1:
             raise InvalidRequest(
-                "this cluster has several partitions, each with its own revisions; set the "
-                f"argument 'group' to the number of the partition that you want to {action}"
+                "this cluster has several partitions, each with its own revisions; choose the "
+                f"partition to {action} by calling this method with group=<partition number>"
             )
         return table.groups[0] if group is None else table.known(group)
 

@@ -338,7 +338,10 @@ async def transfer_leadership(
     try:
         await request(dial, leader, "Cluster/TransferLeadership", question, timeout)
     except StreamBroken as broken:
-        raise failure_of(broken, f"{leader} did not accept the transfer: {broken}") from None
+        raise failure_of(
+            broken,
+            f"the request to transfer leadership of group {group} from {leader} failed: {broken}",
+        ) from None
 
 
 def leader_of(group: int, status: ClusterStatus) -> str | None:
