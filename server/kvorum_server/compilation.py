@@ -5,7 +5,9 @@ from importlib.util import find_spec
 
 
 def is_compiled() -> bool:
-    """Return whether the core runs as a C extension. The interpreted core is only slower."""
+    """Return True if the server's performance-critical modules are compiled to C extensions, and
+    False if they run as plain Python. The difference affects only speed.
+    """
     core = find_spec("kvorum_server.multigroup.replica_manager")
     assert core is not None
     assert core.origin is not None

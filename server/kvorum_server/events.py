@@ -73,7 +73,9 @@ class Proposed:
 
 @dataclass(slots=True)
 class Queried:
-    """Read requests of a client for one group, with one request id per query."""
+    """An event: a client has sent a batch of read queries to one Raft group. ``ids[i]`` is the
+    request id of ``queries[i]``.
+    """
 
     connection: int
     group: GroupId

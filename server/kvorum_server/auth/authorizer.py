@@ -114,8 +114,8 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """Return an encoded reply with a placeholder session id if a read-only user asks to open a
-        session. Return None for any other command or user.
+        """If `submission` is a read-only user's request to open a session, return an encoded reply
+        with a placeholder session id. Otherwise return None.
 
         Sessions only deduplicate retried writes, so a read-only user does not need a stored
         session.

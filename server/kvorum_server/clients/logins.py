@@ -146,10 +146,9 @@ class Logins:
     def issue(self, identity: Identity) -> str:
         """Return a signed login token for a user who is already authenticated. Raise LoginRejected
         if this node has no key for signing tokens.
-
-        The key is checked again here because it may have been replaced during the password check,
-        for example after a cluster recovery.
         """
+        # The signing key was available before the password check, but may have been replaced since
+        # then, for example after a cluster recovery.
         self._check_key()
         return self._access.issue(identity, TOKEN_SECONDS)
 

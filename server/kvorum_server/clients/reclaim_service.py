@@ -63,7 +63,9 @@ class ReclaimService:
         self._pause_until = 0.0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
-        """Serve ``Cluster.Reclaim``: free the space, and send progress messages until then."""
+        """Serve the ``Cluster.Reclaim`` RPC, which frees the disk space used by compacted history.
+        Send progress messages to the client until the work is finished.
+        """
         try:
             revisions = ReclaimRequest.FromString(request).compacted_revisions
         except DecodeError as error:

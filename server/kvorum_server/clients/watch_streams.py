@@ -134,11 +134,8 @@ class WatchStreams:
         return number
 
     def request_progress(self, number: int, group: int) -> None:
-        """Request a notification of the revision that a client's watches on one Raft group have
-        reached.
-
-        The client runs inside the server process. `number` is the stream id that :meth:`subscribe`
-        returned.
+        """Request a progress notification for the watches of stream `number` on the Raft group
+        `group`. `number` must be a stream id returned by :meth:`subscribe`.
         """
         self._streams.post(WatchesRequested(number, (), (), (group,)))
 

@@ -104,8 +104,8 @@ class ConsensusCore:
 
         `log_start` is the (index, term) of the last compacted entry, initially (0, 0).
         `configuration` is the membership at that index. `applied` may exceed the saved commit
-        index, which is safe because only committed entries are applied. `ticks` is the node's timer
-        tick count. Sharing it makes all leaders on a node send their heartbeats together.
+        index, which is safe because only committed entries are applied. `ticks` is the initial
+        value of this replica's timer tick counter.
         """
         self.elections = elections
         self.voter = Voter(self, elections)
@@ -131,6 +131,8 @@ class ConsensusCore:
         self.now_ms = 0
         self._leader_log_time = (0, 0)
         """Term and log time of the latest heartbeat."""
+        # The node passes its own tick count to each of its replicas. All leaders on the node
+        # therefore send their heartbeats in the same tick.
         self.ticks = ticks
         self.disconnected: set[ReplicaId] = set()
         self.output = Ready()
@@ -224,9 +226,11 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
-        """Record `log_time`, the group's clock (ms) as reported in the current leader's heartbeat.
-        Release 0.1 sends 0.
+        """Record the current leader's clock reading `log_time`, in milliseconds. Leaders use that
+        clock to timestamp log entries.
         """
+        # A leader that runs kvorum 0.1 always reports 0. This replica then uses the timestamp of
+        # its last log entry as the log time.
         self._leader_log_time = (self.term, log_time)
 
     def propose(
@@ -247,10 +251,10 @@ class ConsensusCore:
         """Append a log entry that changes the group's members to `configuration`. The change takes
         effect when it is appended, not when it is committed.
 
-        The change is rejected until the previous configuration and an entry of the leader's term
-        are committed. Without the second condition, two leaders could change the same configuration
-        in different ways (raft-dev, July 2015). The caller decides when to promote a replica;
-        quorums are correct for any configuration.
+        Return the new entry. Return a ProposeRejection if this replica is not the leader or cannot
+        make the change now, for example because the previous change is not yet committed.
+
+        This method does not check whether new voters have caught up with the log.
         """
         if not isinstance(self.state, Leader):
             return ProposeRejection.NOT_LEADER
@@ -268,10 +272,13 @@ class ConsensusCore:
         return True
 
     def appended(self, index: int, term: int) -> None:
-        """Record that the write ending with (`index`, `term`) is durable.
+        """Record that a batch of log entries has been synced to disk. `index` and `term` identify
+        the last entry of the batch.
 
-        Must be called in write order. Entries replaced since the write are not marked durable.
+        The caller must report batches in the order in which they were written.
         """
+        # If entries of the batch were overwritten in the meantime, `confirm` does not mark their
+        # replacements as durable.
         if self.log.confirm(index, term) and isinstance(self.state, Leader):
             self.state.advance_commit()
 
@@ -397,8 +404,9 @@ class ConsensusCore:
         return bool(self.output.messages) or self.has_more_than_messages()
 
     def has_more_than_messages(self) -> bool:
-        """Return whether this replica has pending output, such as entries to write or apply.
-        Messages that can be sent immediately (``Ready.messages``) do not count.
+        """Return whether this replica has pending work other than sending the messages in
+        ``Ready.messages``. Examples are log entries to write or apply, and messages that must wait
+        for a disk sync.
         """
         output = self.output
         return bool(
@@ -603,11 +611,11 @@ class ConsensusCore:
     def has_vote(self) -> bool:
         """Return whether this replica is a voter in the newest or in the last committed
         configuration.
-
-        A voter that is being removed still counts until it knows that its removal is committed. It
-        may be the only replica whose log has the removal entry, and then no other replica can win
-        an election (Raft thesis, section 4.2.2). Such a replica does not count its own vote.
         """
+        # A voter that is being removed may campaign until it knows that its removal is committed.
+        # It may be the only replica whose log has the removal entry, and then no other replica can
+        # win an election (Raft thesis, section 4.2.2). Its own vote does not count toward the
+        # quorum in that election.
         return self.is_voter() or self._is_committed_voter()
 
     def campaign(self, *, connection_lost: bool, reason: str = "timeout") -> None:

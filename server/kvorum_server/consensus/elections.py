@@ -41,7 +41,12 @@ class Elections(Protocol):
         ...
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the commit index to put in vote requests, or 0 if voters do not need it."""
+        """Return the value for the ``commit`` field of a candidate's vote requests. `commit` is the
+        candidate's commit index.
+
+        The server supports two election protocols. Raft does not use the field and sends 0.
+        Multi-Paxos sends `commit`, so that voters can tell which entries the candidate may lack.
+        """
         ...
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
@@ -51,11 +56,7 @@ class Elections(Protocol):
         ...
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a response that grants the vote for `term`. `log` is the voter's own log.
-
-        This interface has a Raft and a Multi-Paxos implementation. Only the Multi-Paxos one adds
-        the last index and term of `log` to the response.
-        """
+        """Return a response that grants the vote for `term`. `log` is the voter's own log."""
         ...
 
     def elected(self, core: "ConsensusCore", votes: Mapping[ReplicaId, VoteResponse]) -> None:
@@ -114,6 +115,8 @@ class Voter:
         """Return whether to ignore the vote request `request`, because this replica's current
         leader is still active.
         """
+        # The leader itself requests the election for a leadership transfer, so an active leader is
+        # not a reason to ignore that election.
         return (
             request.term > self.core.term
             and not request.transfer
@@ -137,8 +140,8 @@ class Voter:
                 return
 
     def _may_vote_for(self, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the candidate that sent `request` has enough log entries to get this
-        replica's vote. Return False if this replica has an empty log and is not a voter.
+        """Return whether this replica's log allows it to vote for the candidate that sent
+        `request`.
         """
         core = self.core
         log = core.log
@@ -147,6 +150,7 @@ class Voter:
         # the bootstrap record.
         if log.last_index == 0 and not core.is_voter():
             return False
+        # Check that the candidate has enough log entries, compared with this replica.
         return self.elections.may_lead(log, request)
 
     def _yields_to(self, source: ReplicaId, request: PreVoteRequest) -> bool:
@@ -200,14 +204,11 @@ class Voter:
         )
 
     def _has_live_leader(self, connection_lost: bool) -> bool:
-        """Return whether this replica should reject candidates because its leader is still active
-        (Raft thesis, section 4.2.3).
+        """Return whether this replica is the leader, or has received a message from its current
+        leader within the minimum election timeout (Raft thesis, section 4.2.3).
 
-        A leader counts as active if it made contact within the minimum election timeout and has not
-        stepped down. It does not count if both this replica and the candidate have lost their
-        connections to it. `connection_lost` is true if the candidate has reported such a loss.
-
-        The result does not apply to an election for a leadership transfer.
+        `connection_lost` is true if a candidate reports that it has lost its connection to the
+        leader. If this replica has lost its connection to the leader too, return False.
         """
         core = self.core
         if isinstance(core.state, Leader):

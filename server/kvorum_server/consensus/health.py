@@ -20,10 +20,11 @@ because its log is too long.
 
 
 class ReplicaHealth:
-    """Reports to the leader which replicas are responsive, have free disk space and have an intact
+    """Determines which replicas of a group are responsive, have free disk space and have an intact
     state machine.
 
-    ``followers`` is shared with the leader.
+    The ``Leader`` object creates this helper and passes in `followers`, its own mapping from
+    replica id to replication progress. This class only reads that mapping.
     """
 
     __slots__ = ("_core", "_followers")
@@ -98,7 +99,11 @@ class ReplicaHealth:
         )
 
     def _active(self) -> set[ReplicaId]:
-        """Return this replica and the followers active within the maximum election timeout."""
+        """Return the ids of this leader and of the followers that have responded within the maximum
+        election timeout.
+        """
+        # A follower that has not responded yet is treated as if it had responded when this leader
+        # started to track it.
         oldest = self._core.ticks - self._core.config.election_ticks_max
         responsive = {
             replica

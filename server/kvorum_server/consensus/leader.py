@@ -159,19 +159,19 @@ class Leader:
         return all(progress.matched == last for progress in self.followers.values())
 
     def _finds_successor(self) -> bool:
-        """Try to transfer leadership away, because this leader has lost its state machine data.
-        Return True if a transfer started or there is still time to try again, otherwise False.
-
-        The target is the most up-to-date voter whose state machine is intact.
+        """Try to transfer leadership to another voter, because this leader has lost its state
+        machine data. Return False if this leader should give up and step down.
         """
         core = self.core
         timeout = core.config.election_ticks_max
         waited = core.ticks - self._began_at
         able = [(self.followers[one].matched, one) for one in self.health.with_state()]
         if waited < STUCK_TIMEOUTS * timeout:
+            # Prefer the most up-to-date voter whose state machine is intact.
             for _, replica in sorted(able, reverse=True):
                 if self.transfer(replica):
                     return True
+        # No transfer has started. Keep trying during the first election timeout of this term.
         return waited < timeout
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
@@ -208,14 +208,15 @@ class Leader:
     def reconfigure(
         self, configuration: Configuration, stamp: int, level: int
     ) -> Entry | ProposeRejection:
-        """Append a log entry that changes the group's membership to `configuration`, and return it.
-
-        Return a ProposeRejection until the previous membership change and an entry of this term are
-        committed. Also return one during a leadership transfer or a rebuild of the state machine.
+        """Append a log entry that changes the group's membership to `configuration`. Return the new
+        entry, or a ProposeRejection if the membership cannot be changed now.
         """
         core = self.core
         if self.transferee is not None or core.rebuilding:
             return ProposeRejection.TRANSFERRING
+        # The previous membership change must be committed. So must an entry of this leader's term,
+        # or two leaders could change the same configuration in different ways (raft-dev, July
+        # 2015).
         if core.commit < max(self.first_index, core.log.configuration_index):
             return ProposeRejection.RECONFIGURING
         entry = self._append(EntryKind.CONFIGURATION, stamp, level, configuration.encode())
@@ -538,35 +539,33 @@ class Leader:
             progress.round_started_at = progress.sent_at
 
     def _send_round_to_fastest(self) -> None:
-        """Send the heartbeats that confirm leadership for pending reads (ReadIndex) to as few
-        followers as possible. Choose the followers that responded first last time, or all followers
-        if those no longer form a quorum.
-
-        This saves work on the other followers. They are contacted at the next tick if the round is
-        still unconfirmed.
+        """Send heartbeats to confirm leadership for pending reads (ReadIndex). To save work,
+        contact only the followers that formed the quorum for the previous reads, if possible.
         """
         core = self.core
         asked = core.reads.confirmers - core.disconnected
         if not has_quorum(core.log.configuration, asked):
+            # The previous quorum is unknown or no longer sufficient, so contact all followers.
             asked = frozenset(self.followers)
         for replica, progress in self.followers.items():
             if replica in asked:
                 self._send_heartbeat(replica, progress)
             else:
+                # This follower gets a heartbeat at the next tick if the round is still unconfirmed.
                 self._not_contacted.add(replica)
 
     def _confirm_round(self) -> None:
         """Complete the current round of heartbeats if a quorum has responded to it. The
         linearizable reads that waited for the round may then be served.
-
-        Also record the confirmation for the followers, which use it to bound the staleness of their
-        data.
         """
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND
         core.output.reads += core.reads.confirmed(core.log.configuration)
         if was_in_flight and core.reads.round is NO_ROUND:
             self._not_contacted.clear()
+            # Save a timestamp to send to each follower in later heartbeats. The follower uses it
+            # to bound the staleness of its data.
+            #
             # This replica was still the leader when the round started, so `reads.index` covers
             # every entry committed by then. `round_started_at` is a timestamp that the follower
             # sent before that moment. Once the follower has applied `reads.index`, its data is

@@ -123,8 +123,8 @@ class Log:
         return self._configurations[-1][0]
 
     def start(self) -> SnapshotMeta:
-        """Return the index, term and timestamp of the last compacted entry, and the group's
-        membership at that entry.
+        """Return the snapshot metadata for the point at which this log starts: the index, term,
+        timestamp and group membership of the last compacted entry.
         """
         return SnapshotMeta(
             self.start_index, self.start_term, self.start_stamp, self._configurations[0][1]

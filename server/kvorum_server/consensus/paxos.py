@@ -59,21 +59,24 @@ class Paxos:
         return mine if mine > term else mine + REPLICAS_MAX
 
     def commit_to_send(self, commit: int) -> int:
-        """Return the candidate's commit index `commit` unchanged, to be sent in vote requests.
-        Multi-Paxos voters use that index to determine which entries the candidate may lack.
+        """Return the commit index to put in the vote requests of a Multi-Paxos election, kvorum's
+        alternative to Raft's election.
+
+        This implementation returns `commit`, the candidate's commit index. The Raft implementation
+        of this method returns 0.
         """
+        # Voters use the index to determine which entries the candidate may lack (see `may_lead`).
         return commit
 
     def may_lead(self, log: Log, request: PreVoteRequest | VoteRequest) -> bool:
-        """Return whether the candidate that sent `request` has enough log entries to get a vote.
-        `log` is the voter's own log.
-
-        As in Raft, a candidate with an up-to-date log is always accepted. In Multi-Paxos, the
-        winner can fetch missing entries from a voter, so a candidate that is behind is accepted
-        too. The exception is a candidate that may lack entries that `log` has already compacted,
-        because it would need a snapshot.
+        """Return whether the candidate that sent `request` has enough log entries to get a vote in
+        a Multi-Paxos election, kvorum's alternative to Raft's election. `log` is the voter's own
+        log.
         """
         is_complete = log.is_up_to_date(request.last_index, request.last_term)
+        # Unlike in Raft, a candidate that is behind is accepted too, because it can fetch the
+        # missing entries from a voter after it wins. It is rejected only if it may lack entries
+        # that this voter has compacted, because it would then need a snapshot.
         return is_complete or request.commit >= log.start_index
 
     def vote(self, log: Log, term: int) -> VoteResponse:
@@ -153,16 +156,21 @@ class LogRecovery(Candidate):
 
     def request_entries(self, index: int, term: int) -> None:
         """Request the log entries after `index` from the voter with the most up-to-date log. `term`
-        is the term of this candidate's entry at `index`, so that the voter can check that the logs
-        match.
+        is the term of this replica's entry at `index`.
+
+        Only Multi-Paxos, kvorum's alternative to Raft, needs this request, because it can elect a
+        replica that lacks entries.
         """
         self._requested = (index, term)
+        # The voter uses `index` and `term` to check that the two logs match.
         self.core.send(self._voter, LogRequest(self.core.term, index, term))
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a message while this election winner is fetching the log entries that it lacks.
-        The message may hold those entries or a late vote. Become the leader once the entries are
-        durable.
+        """Handle `message` from the replica `source` while this replica is fetching missing log
+        entries from a voter. Become the leader once those entries are durable.
+
+        Only Multi-Paxos, kvorum's alternative to Raft, has this phase, because it can elect a
+        replica that lacks entries.
         """
         match message:
             case LogResponse() if source == self._voter:
@@ -204,17 +212,17 @@ class LogRecovery(Candidate):
             self.request_entries(log.last_index, log.last_term)
 
     def _lead(self) -> None:
-        """Become the leader, now that this election winner has fetched its missing log entries. The
-        caller must ensure that those entries are durable.
+        """Finish a Multi-Paxos election, kvorum's alternative to Raft's election. Become the leader
+        if the received votes are still a quorum.
 
-        The entries may have changed the group's membership. If the received votes are not a quorum
-        of the new membership, campaign again or become a follower instead.
+        The caller must first fetch the log entries that this replica lacks, and sync them to disk.
         """
         core = self.core
         own = self.votes[core.replica]
         complete = (own.last_term, own.last_index) >= self._end
         assert complete, "the candidate's own vote arrived before its log was recovered"
-        # Without a quorum of the new membership, the group could have two leaders.
+        # The fetched entries may have changed the group's membership. Without a quorum of the new
+        # membership, the group could have two leaders.
         if can_elect(core.log.configuration, self.votes):
             core.become_leader()
         elif core.may_campaign():

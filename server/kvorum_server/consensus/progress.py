@@ -94,9 +94,7 @@ class Progress:
         """Record that the follower's log matches the leader's up to the index `matched`. Return
         whether that index is higher than the one recorded before.
 
-        Unless the acknowledgement is outdated, start sending the following entries to the follower
-        (the REPLICATE state). This is not possible if `matched` is below `log_start`, the index up
-        to which the leader has compacted its log.
+        `log_start` is the index up to which the leader has compacted its log.
         """
         advanced = matched > self.matched
         # An unchanged index is normally a duplicate. In the PROBE state it still counts, because it
@@ -107,6 +105,8 @@ class Progress:
         self.next_index = max(self.next_index, matched + 1)
         while self.inflight and self.inflight[0] <= matched:
             self.inflight.popleft()
+        # Start sending the entries after `matched`, unless the leader has compacted some of them.
+        # In that case, the follower needs a snapshot first.
         if self.state is not ProgressState.REPLICATE and matched >= log_start:
             self._become(ProgressState.REPLICATE)
             self.next_index = matched + 1

@@ -33,7 +33,8 @@ def majority(voters: int) -> int:
 def write_quorum(configuration: Configuration, voters: int) -> int:
     """Return how many of `voters` are needed to commit an entry.
 
-    Read rounds and check-quorum need the same number.
+    A leader needs the same number of heartbeat responses to confirm that it is still the leader
+    (ReadIndex and check-quorum).
     """
     return min(configuration.write_quorum, voters) or majority(voters)
 
@@ -99,8 +100,8 @@ def keeps_serving(
     """Return whether the group stays available if its membership changes from `before` to `after`.
     `replicas` are the replicas that are alive.
 
-    Return True if `replicas` can commit entries after the change. If they could elect a leader
-    before the change, they must also be able to do so afterwards.
+    The result is False in two cases: `replicas` cannot commit entries after the change, or the
+    change takes away their ability to elect a leader.
 
     >>> from dataclasses import replace
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)

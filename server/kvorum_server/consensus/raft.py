@@ -14,7 +14,9 @@ from kvorum_server.types import PreVoteRequest, ReplicaId, VoteRequest, VoteResp
 
 
 class Raft:
-    """The Raft implementation of ``Elections``."""
+    """The rules for electing a group's leader with the Raft protocol. The ``Paxos`` class provides
+    the same methods for Multi-Paxos.
+    """
 
     __slots__ = ()
 

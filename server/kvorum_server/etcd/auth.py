@@ -314,8 +314,6 @@ class AuthService:
     async def _change(self, context: Context, command: wire.Submission) -> None:
         """Apply `command`, which changes a user or a role. Then wait briefly until this node
         enforces the change.
-
-        etcd's clients do not retry a rejected login, so a change must be in effect on return.
         """
         manager, version = self._manager, self._local_accounts().version
         await change_catalog(context.client.caller, command, context.timeout())
@@ -328,6 +326,8 @@ class AuthService:
             log = manager.replicas[CATALOG_GROUP].consensus.status()
             return log.applied >= log.last_index
 
+        # A client may create a user and immediately log in as that user. The login must succeed,
+        # because etcd's clients do not retry a rejected login.
         await _wait_briefly(is_applied)
 
 

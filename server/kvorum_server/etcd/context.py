@@ -148,9 +148,9 @@ def parse(kind: type[M], message: bytes) -> M:
 def check_size(message: bytes, requester: Requester) -> None:
     """Raise EtcdError if the serialized request `message` is larger than the server option
     ``value_bytes_max`` allows.
-
-    etcd limits whole requests instead of values, and its default limit is the same.
     """
+    # The limit applies to the whole request, not to each value, because etcd does the same. Both
+    # etcd's limit and `value_bytes_max` are 1.5 MiB by default.
     if len(message) > requester.limits.value_bytes_max:
         raise EtcdError(REQUEST_TOO_LARGE)
 

@@ -26,10 +26,10 @@ TXN: Final = whole_result("txn")
 
 
 class Binding:
-    """The state that is shared by all calls of one gRPC method by one user on one connection.
+    """Holds the objects needed to serve one user's calls of one gRPC method on one connection.
 
-    Simple calls are served through callbacks. For any other call, ``open_task`` creates a handler
-    that runs in an asyncio task.
+    `requester` identifies the user and the connection. `open_task` creates the handler for a call
+    that needs its own asyncio task, such as a read of a key range.
     """
 
     def __init__(

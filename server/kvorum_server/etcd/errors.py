@@ -18,7 +18,9 @@ class Failure(NamedTuple):
 
 
 class EtcdError(sdk.KvorumError):
-    """Ends a call of etcd's API with ``failure``."""
+    """The exception that a handler raises to fail an etcd API call. The ``failure`` attribute holds
+    the gRPC status code and the message for the client.
+    """
 
     def __init__(self, failure: Failure) -> None:
         super().__init__(failure.message)

@@ -64,8 +64,8 @@ class Reservation:
     async def start(self) -> None:
         """Wait until the node and the connection have capacity for a multi-page range response.
 
-        Call this while the response is still empty. Any number of calls may wait here, so their
-        partial responses could otherwise exhaust the node's memory.
+        Call this method before adding any data to the response. The number of waiting calls is
+        unlimited, so a waiting call must not hold data in memory.
         """
         while True:
             self.close()
@@ -77,7 +77,9 @@ class Reservation:
                 return
 
     async def grow(self, range_bytes: int) -> None:
-        """Wait until the node has memory for `range_bytes` bytes of the range that is being read.
+        """Extend this memory reservation to cover the key range that is being read, waiting if
+        necessary. `range_bytes` is the total size of the data collected from that range so far.
+
         Raise EtcdError if the whole response would exceed the maximum response size.
         """
         size_bytes = self.finished_bytes + range_bytes

@@ -75,9 +75,6 @@ class CountCache:
 
     In etcd's API, every page reports the number of keys up to the end of the range. Counting them
     for each page would take quadratic time.
-
-    A client may read some of the pages from other nodes. This node then counts only the keys of
-    those pages, and corrects the cached number.
     """
 
     def __init__(self) -> None:
@@ -94,11 +91,11 @@ class CountCache:
             self._counts.popitem(last=False)
 
     def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
-        """Look up a cached key count that helps to count the keys in the range `span`. Return None
-        if there is none.
+        """Return the cached number of keys for the range `span` that `user` is reading in pages, or
+        None if no number is cached. `is_reverse` is true if the pages are in descending key order.
 
-        The count may be for a range that starts at a different key (or ends at one, if `is_reverse`
-        is true). The caller must then correct the count as ``KnownCount`` describes.
+        If the number was cached for a longer or shorter range, the result also includes the range
+        of keys that the caller must count and then subtract or add.
         """
         found = self._counts.get(_cache_key(user, span, is_reverse))
         if found is None:
@@ -106,6 +103,8 @@ class CountCache:
         known, count = found
         if known == span:
             return KnownCount(count)
+        # The ranges differ, for example because the client has read some pages from other nodes.
+        # Only the keys between the cached position and the requested position need to be counted.
         if is_reverse:
             is_larger = _is_before(known.end, span.end)
             low, high = (known.end, span.end) if is_larger else (span.end, known.end)

@@ -52,7 +52,7 @@ class _WaitingContext(Context):
 
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
     """Wrap `handler` as a unary API method that may block indefinitely, such as ``Lock``. `kind` is
-    the type of the request. Each call counts against the limit on watches.
+    the protobuf message class of the request. Each call counts against the limit on watches.
     """
 
     async def serve(context: Context) -> None:

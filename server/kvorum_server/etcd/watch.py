@@ -175,8 +175,10 @@ class WatchStream:
                     self._send_canceled(NO_WATCH, created=True, reason=_reason_of(error))
 
     async def _validate(self, request: Request) -> int | KvorumError:
-        """Validate and authorize a request to create a watch. Return the store's current revision
-        if the request is accepted, and otherwise the error. Return 0 for other kinds of request.
+        """Check one request from the client's watch stream. Errors are returned, not raised.
+
+        For a request to create a watch, validate and authorize it, and return the store's current
+        revision. Cancel and progress requests need no check, so return 0 for them.
         """
         if isinstance(request, KvorumError):
             return request

@@ -49,10 +49,8 @@ class ProgressRequests:
             self._poll()
 
     def reported(self, watcher: Watcher) -> None:
-        """Record that the watch `watcher` has reported its progress or has ended.
-
-        Once all watches of the gRPC stream have reported, respond to the client's progress
-        requests. The response is postponed if a watch is still behind or the send buffer is full.
+        """Record that the watch `watcher` has reported its progress or has ended. Once all watches
+        of the gRPC stream have done so, try to respond to the client's pending progress requests.
         """
         if watcher in self._awaited:
             self._awaited.remove(watcher)

@@ -46,7 +46,10 @@ class Responder(Protocol):
         ...
 
     def send(self, watch_id: int, revision: int, fields: bytes = b"") -> None:
-        """Send a response with `revision` in its header, and with the encoded `fields`."""
+        """Send a ``WatchResponse`` for the watch `watch_id` to the client, with `revision` in its
+        header. `fields` holds any other fields of the ``WatchResponse``, such as events, already
+        serialized as protobuf.
+        """
         ...
 
     def paused(self, watcher: "Watcher", size: int) -> None:
@@ -57,8 +60,9 @@ class Responder(Protocol):
         ...
 
     def reported(self, watcher: "Watcher") -> None:
-        """Notify this stream that the watch `watcher` has learned up to which revision it has
-        received all events.
+        """Notify this stream that the watch `watcher` has updated its progress (the revision that
+        it has reached). The stream may then be able to respond to a pending progress request from
+        the client.
         """
         ...
 
@@ -98,7 +102,8 @@ class Watcher:
     """Sends the events of one etcd watch to the client's gRPC stream. The events of a revision are
     sent only after all of them have arrived.
 
-    While the client does not read, the watch keeps no events. It reads them again from the history.
+    If the client is too slow, the watch pauses and discards its buffered events. When the watch
+    resumes, it fetches those events again from the store's history.
     """
 
     def __init__(
@@ -172,7 +177,9 @@ class Watcher:
             self.subscription.request_progress()
 
     def _notify_if_due(self) -> None:
-        """Send the progress notification that :meth:`tick` has prepared, if there is one."""
+        """Send the client a periodic progress notification if one is due. The notification reports
+        the revision up to which this watch has sent all events.
+        """
         if self._is_progress_due and self._responder.can_send(0):
             revision = self.complete_revision(self._keyspace.revision)
             if revision:

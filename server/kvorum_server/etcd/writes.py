@@ -152,11 +152,11 @@ def add_deleted(
 
 
 class MissingRead(NamedTuple):
-    """A range read in an etcd transaction that the transaction's result does not fully answer,
-    because the range is too large or is read at a past revision.
+    """A range read in an etcd transaction that must be completed after the transaction has run.
+    This happens if the range is too large or is read at a past revision.
 
-    The node reads the key ranges in ``spans`` after the transaction, and adds their keys to the
-    response through ``selection``.
+    ``spans`` lists the key ranges that still have to be read. ``selection`` is the object that
+    builds the ``RangeResponse`` from their keys.
     """
 
     selection: Selection

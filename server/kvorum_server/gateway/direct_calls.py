@@ -114,17 +114,15 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _start(self, message: bytes) -> None:
-        """Parse and validate the request `message`, and start sending it to the cluster.
-
-        Store the values that :meth:`_submit` needs.
-        """
+        """Parse and validate the serialized gRPC request `message`, and start serving it."""
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Forward the request of this incoming gRPC call to the cluster.
+        """Send this gRPC call's request to the cluster through the kvorum client that is embedded
+        in this node.
 
-        `caller` is the request sender of the node's embedded kvorum client. It must already have
-        loaded the mapping from keys to partitions.
+        `caller` is that client's object for sending requests, not the remote gRPC client. It must
+        already have loaded the mapping from keys to partitions.
         """
 
     @abstractmethod
@@ -199,10 +197,11 @@ class DirectCall(ABC):
     # --- LocalRequest ---
 
     def rejected(self, error: wire.Error) -> None:
-        """Handle the `error` with which this node's replica rejected the request.
+        """Handle `error`, with which this node's replica has rejected the read or write of this
+        gRPC call.
 
-        Retry the request on whichever node can serve it. If `error` is a permission error, return
-        that error to the gRPC client instead.
+        A permission error is returned to the gRPC client. After any other error, the read or write
+        is retried, possibly on another node.
         """
         self._is_local = False
         try:
@@ -217,13 +216,13 @@ class DirectCall(ABC):
             self.set_exception(failure)
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether to stop waiting for this node's replica, and send the request through the
-        client library instead.
-
-        The wait ends before the call's deadline, so that the client library can still report a
-        timeout with its reason.
+        """Return whether, at time `now`, this gRPC call has waited too long for a response from
+        this node's replica.
         """
         call = self._call
+        # An overdue request is retried through the node's embedded kvorum client. Stop waiting
+        # before the call's deadline, so that this client can still report a timeout with its
+        # reason.
         return now > min(call.received_at + WAIT_SECONDS_MAX, call.deadline - 2 * SWEEP_SECONDS)
 
     # --- Shared steps ---
@@ -303,7 +302,9 @@ class DirectRead(DirectCall):
 
     @abstractmethod
     def _restarted(self) -> "DirectRead":
-        """Return a new handler for the same gRPC call, so that the read can be run again."""
+        """Return a new handler for the same gRPC call. The new handler repeats the call's read
+        after the first response was discarded because the send buffer was full.
+        """
 
     @abstractmethod
     def succeeded(self, result: bytes) -> None:
@@ -406,8 +407,8 @@ class DirectWrite(DirectCall):
         """Send the write `command` to the cluster. `message` is the gRPC request from which it was
         built.
 
-        The caller must have created `command` with ``self._batch.submissions.add()``, and must add
-        no other command to that batch.
+        The caller must already have added `command` to ``self._batch``. That batch belongs to this
+        gRPC call, and must hold only this one command.
         """
         self._size_bytes = len(message)
         if self._requester.origin:

@@ -122,10 +122,11 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield the ``AsyncClient`` that acts as the caller's user. All calls of that user share
-        it.
+        """Yield an ``AsyncClient`` that sends requests with the permissions of the remote user
+        `caller`. All calls of that user share the client.
 
-        Raise ClientClosed when the node stops.
+        If the node is stopping, entering the ``async with`` block may raise ClientClosed. So may
+        requests made inside the block.
         """
         identity = self._guard.identity(caller)
         with self._clients.using(identity) as client, on_behalf_of(self._origin(caller)):
@@ -133,11 +134,11 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield a temporary ``AsyncClient`` for watching keys on behalf of the remote user
-        `caller`.
+        """Yield a temporary ``AsyncClient`` that can watch keys with the permissions of the remote
+        user `caller`.
 
-        Use this method instead of :meth:`client` for watches. A client from :meth:`client` can
-        watch keys only on other nodes, not on this one.
+        Use this method instead of :meth:`client` for watches. The shared client from that method
+        cannot open a watch stream to the local node.
         """
         client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
         try:
