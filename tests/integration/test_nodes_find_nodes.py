@@ -57,7 +57,7 @@ async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> No
         cluster.start()
         await says(cluster.nodes[0], "no DNS server responds")
         await server.start()
-        await says(cluster.nodes[0], "names n1, n2; none of them belongs")
+        await says(cluster.nodes[0], "returned n1, n2; none of them belongs")
         seen[0] = known(cluster.nodes)
         await cluster.ready()
         server.close()

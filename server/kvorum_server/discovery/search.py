@@ -117,22 +117,23 @@ def join_or_bootstrap(
     names = ", ".join(sorted(addresses)) or "no nodes"
     if len(addresses) != config.discovery_nodes:
         raise DiscoveryIncomplete(
-            f"DNS discovery is incomplete: the SRV lookup of {config.discovery_srv} names "
-            f"{names}; none of them belongs to a running cluster, and a new cluster needs exactly "
-            f"{config.discovery_nodes} nodes (discovery_nodes)"
+            "DNS discovery found the wrong number of nodes: the SRV lookup of "
+            f"{config.discovery_srv} returned {names}; none of them belongs to a running cluster, "
+            f"and a new cluster needs exactly {config.discovery_nodes} nodes (discovery_nodes); "
+            "wait for any missing SRV records to appear, or correct the records or that option"
         )
     if config.name not in addresses:
         raise DiscoveryIncomplete(
             f"DNS discovery did not find this node: the SRV lookup of {config.discovery_srv} "
-            f"names {names}, but not {config.name}; add an SRV record for this node"
+            f"returned {names}, but not {config.name}; add an SRV record for this node"
         )
     text = ",".join(f"{name}={address}" for name, address in sorted(addresses.items()))
     try:
         return Found(InitialCluster.parse(text))
     except ConfigError as error:
         raise DiscoveryIncomplete(
-            f"DNS discovery failed: the SRV lookup of {config.discovery_srv} names {names}, which "
-            f"cannot form a cluster: {error}; correct the SRV records"
+            f"DNS discovery failed: the SRV lookup of {config.discovery_srv} returned {names}, "
+            f"which cannot form a cluster: {error}; correct the SRV records"
         ) from None
 
 

@@ -45,10 +45,10 @@ def test_node_joins_running_cluster_regardless_of_records() -> None:
 @pytest.mark.parametrize(
     ("name", "records", "reason"),
     [
-        ("n1", {}, "names no nodes; none of them .* needs exactly 3 nodes"),
-        ("n1", {"n1": "a:1"}, "names n1; none of them .* needs exactly 3 nodes"),
-        ("n1", RECORDS | {"n4": "a:1"}, "names n1, n2, n3, n4; none of them belongs"),
-        ("n7", RECORDS, "names n1, n2, n3, but not n7"),
+        ("n1", {}, "returned no nodes; none of them .* needs exactly 3 nodes"),
+        ("n1", {"n1": "a:1"}, "returned n1; none of them .* needs exactly 3 nodes"),
+        ("n1", RECORDS | {"n4": "a:1"}, "returned n1, n2, n3, n4; none of them belongs"),
+        ("n7", RECORDS, "returned n1, n2, n3, but not n7"),
         ("n1", dict.fromkeys(RECORDS, "a:1"), "which cannot form a cluster: the address 'a:1'"),
     ],
 )
@@ -103,7 +103,7 @@ async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
     await server.start()
     await logged("has no SRV records")
     present.append(nodes[0])
-    await logged("names n1; none of them belongs to a running cluster")
+    await logged("returned n1; none of them belongs to a running cluster")
     present[:] = nodes
     found = await searching
     server.close()
