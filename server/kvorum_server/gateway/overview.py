@@ -29,11 +29,11 @@ Json = dict[str, Any]
 
 
 async def cluster_overview(client: AsyncClient, denial: str | None = None) -> Json:
-    """Return a JSON summary of the cluster: its nodes, partitions and problems, and the
-    transactions that are prepared but not yet finished.
+    """Return a JSON summary of the cluster: its nodes, partitions, problems and unfinished
+    transactions.
 
-    `denial` is why the user may not list transactions. They are not requested then, because every
-    partition would log a rejection.
+    If the user has no permission to list transactions, pass the error message as `denial`. The
+    summary then contains that message instead of the transactions.
     """
     status, (transactions, refusal) = await asyncio.gather(
         client.cluster_status(activity=True, timeout=STATUS_SECONDS), _transactions(client, denial)
@@ -51,6 +51,7 @@ async def _transactions(
     If the caller passes a known reason in `denial`, no request is sent.
     """
     if denial is not None:
+        # Every partition would reject the request and log the rejection.
         return None, denial
     try:
         return await client.transactions(timeout=STATUS_SECONDS), ""

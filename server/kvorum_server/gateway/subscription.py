@@ -147,22 +147,23 @@ class ProgressListener:
         self.is_waiting = False
 
     def done(self) -> bool:
-        """Return False while a requested watch progress notification has not arrived yet, and True
-        otherwise.
+        """Return whether the wait for a watch progress notification is over. Also return True if no
+        notification was requested.
         """
         return not self.is_waiting
 
     def set_result(self, result: object, /) -> None:
-        """Schedule the ``wake`` callback, because a watch progress notification has arrived or the
-        watch stream has ended.
+        """End the wait for a watch progress notification, and schedule the callback that was passed
+        to the constructor. `result` is ignored.
         """
+        # The client library calls this method when the notification arrives, and also when the
+        # watch stream ends.
         self.is_waiting = False
         asyncio.get_running_loop().call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
         """Stop waiting for a watch progress notification, because the request for it has failed.
-
-        Ignore `exception`, and schedule the same callback as on success.
+        `exception` is ignored.
         """
         self.set_result(None)
 
@@ -191,15 +192,17 @@ class Relay:
         return self._is_woken
 
     def set_result(self, result: object, /) -> None:
-        """Schedule the ``wake`` callback. The client library calls this method when it has received
-        watch events.
+        """Signal that new watch events have arrived, by scheduling the callback that was passed to
+        the constructor.
+
+        This class imitates a future. `result` is ignored.
         """
         self._is_woken, self._woken_at = True, self._pump.loop.time()
         self._pump.loop.call_soon(self._wake)
 
     def set_exception(self, exception: KvorumError, /) -> None:
-        """Notify the consumer that the watch on the other node has failed. :meth:`take` returns the
-        buffered events first, and then raises the error.
+        """Signal that this watch has failed. :meth:`take` raises the error after it has returned
+        all buffered events.
         """
         self.set_result(None)
 
@@ -325,9 +328,9 @@ class Subscription:
                 self._watches.request_progress(self._stream, position.group)
 
     def refresh_positions(self) -> None:
-        """Update the revisions from which this watch would resume, for partitions watched through
-        other nodes. The new revisions come from those nodes' progress notifications.
-        """
+        """Update the revision from which this watch would resume after a disconnect."""
+        # Only partitions whose events another node forwards to this node need an update. The
+        # progress notifications of that node report the new revision.
         for position, relay in self._relays.items():
             position.advance(relay.next_revision())
 

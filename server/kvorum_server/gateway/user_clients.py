@@ -75,8 +75,8 @@ class UserClients:
             self._release(client.caller)
 
     def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
-        """Prevent the cached client that `caller` belongs to from being closed as idle until `task`
-        has ended.
+        """Keep a cached client open until `task` has ended, even if the client is idle. To select
+        the client, pass its ``caller`` attribute as `caller`.
         """
         self._in_use[caller] += 1
         task.add_done_callback(lambda _: self._release(caller))

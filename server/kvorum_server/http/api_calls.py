@@ -72,10 +72,9 @@ class SharedBuffers:
     async def next_part(self, texts: Iterator[str]) -> bytes:
         """Return the next chunk of a JSON response, built from the strings that the iterator
         `texts` yields. Every chunk except the last has at least ``PART_BYTES`` bytes.
-
-        Only one API call encodes in each event loop iteration, so that many calls cannot stall the
-        node.
         """
+        # All API calls share this lock, and hold it across the sleep. The node therefore builds at
+        # most one chunk per event loop iteration, so that many calls cannot stall it.
         async with self._encoding:
             part = bytearray()
             while len(part) < PART_BYTES and (text := next(texts, None)) is not None:

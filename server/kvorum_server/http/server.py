@@ -182,14 +182,15 @@ class HttpServer:
         """Start an aiohttp application that serves `routes`, and return its asyncio protocol
         factory.
 
-        Once ``CONNECTIONS_MAX`` connections are open, new ones are rejected with status 503. The
-        limit excludes connections with a running API call; `calls` tracks their number.
+        Once ``CONNECTIONS_MAX`` connections are open, new ones are rejected with status 503.
         """
         application = web.Application(middlewares=[self._guard])
         application.add_routes(routes)
 
         def connections() -> int:
             assert runner.server is not None
+            # Connections with a running API call are not counted, because `calls` has its own
+            # limits for them.
             return len(runner.server.connections) - (0 if calls is None else calls.running)
 
         async def close_when_crowded(_: web.Request, response: web.StreamResponse) -> None:

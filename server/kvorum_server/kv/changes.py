@@ -24,11 +24,7 @@ class Changes:
     """Reads the watch events of one Raft group in order. The newest events come from memory, and
     older ones from the storage engine.
 
-    The node works in *turns*. Each turn processes one batch of input, and writes the result to the
-    engine. Use this class only after that write and before the next turn.
-
-    A compaction takes effect for watches only in the following turn. It therefore never ends a
-    watch that is up to date.
+    Before reading events, the caller must write all applied log entries to the storage engine.
     """
 
     __slots__ = (
@@ -49,8 +45,12 @@ class Changes:
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
-        """The compacted revision plus one, as of the last :meth:`listen`. It may be one turn out of
-        date. That is safe, because compacted data is not deleted until a later turn.
+        """The compacted revision plus one, as of the last :meth:`listen`.
+
+        A watch fails if its next revision is compacted. This value is updated only after new events
+        were delivered, so a compaction in the same batch of log entries cannot fail a watch that
+        was up to date. The delay is safe, because compacted data is not deleted until a later turn
+        of the node's main loop.
         """
 
     @property
@@ -71,12 +71,14 @@ class Changes:
         return max(self.oldest_revision - 1, last_deleted + 1)
 
     def listen(self) -> None:
-        """Start a new, empty in-memory buffer for watch events, so that watches need not read new
-        events from storage.
+        """Start buffering the Raft group's new watch events in memory, and discard any events
+        buffered so far.
 
-        Call this when the first watch starts. Call it again whenever the buffered events have been
-        delivered, to discard them.
+        Call this when the first watch starts, and again each time the buffered events have been
+        delivered.
         """
+        # `Versions` adds the events of each write to this buffer, so that watches need not read new
+        # events from storage.
         self._versions.recent, self._versions.replaced = [], {}
         self._recent_from = self.next_position
         self.oldest_revision = self._versions.compacted_revision + 1

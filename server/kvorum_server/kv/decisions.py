@@ -100,10 +100,10 @@ class Decisions:
             self.record(identity, outcome, since, left)
 
     def deferred_requests(self, in_flight: Container[bytes]) -> Iterator[DeferredRequest]:
-        """Yield requests that tell Raft groups to apply a transaction's commit or abort, one for
-        each group that has not yet confirmed it.
+        """Yield requests that notify other Raft groups of committed or aborted transactions. There
+        is one request for each transaction and each group that has not yet confirmed the outcome.
 
-        Requests whose names are in `in_flight` are skipped.
+        Requests that are already in flight are skipped. `in_flight` contains their ids.
         """
         for number, decision in self.unsettled.items():
             for participant in decision.participants:

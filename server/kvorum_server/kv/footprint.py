@@ -78,15 +78,14 @@ def footprint_of_part(part: TransactionPart) -> Footprint:
     reads += [(scan.key, scan.range_end) for scan in part.scans]
     if part.everything:
         reads.append((b"", TO_THE_END))
+    # `part` may not have been validated yet. Skip invalid kinds of writes here; validation will
+    # reject the transaction.
     writes = [(key_of(write), b"") for write in part.writes if _is_point_write(write)]
     return Footprint(key_set(reads), key_set(writes), part.everything)
 
 
 def _is_point_write(write: Operation) -> bool:
-    """Return whether `write` is a put, delete or increment, each of which changes exactly one key.
-
-    Validation rejects any other write in a transaction, but it runs later.
-    """
+    """Return whether `write` is a put, delete or increment of a single key."""
     return write.WhichOneof("operation") in ("put", "delete", "increment")
 
 

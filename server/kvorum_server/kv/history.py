@@ -145,8 +145,11 @@ class History:
     def _pasts(
         self, view: RowSource, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the stored past versions of the keys in the range of `query`. If the key
-        `beyond` is given, continue after that key, in the query's direction.
+        """Iterate over the history rows of the keys in the range of `query`. These rows hold the
+        keys' old versions, at all revisions.
+
+        The keys are in ascending order, or descending if ``query.reverse`` is set. If the key
+        `beyond` is given, start after that key.
         """
         start, end = table_range(self.space, Table.HISTORY, query.key, query.range_end)
         if beyond is not None and query.reverse:
@@ -222,7 +225,9 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Return the cost of scanning past `row`, as a series of None items that the caller counts to
-    decide when to pause. The cost is one item, plus one for each full KiB in `row`.
+    """Return the None placeholders that a scan yields when it skips `row`: one, plus one for each
+    full KiB in `row`.
+
+    The scan's caller counts the placeholders to limit how much data it reads at a time.
     """
     return repeat(None, 1 + len(row) // ROW_BYTES)

@@ -115,10 +115,8 @@ class Intents:
                 )
 
     def write(self, part: TransactionPart) -> None:
-        """Apply the puts and deletes that a transaction has prepared in this Raft group. They are
-        listed in ``part.writes``.
-
-        A put detaches the key from its lease, but an increment does not.
+        """Apply the puts and deletes of a committed transaction. `part` holds the transaction's
+        reads and writes in this Raft group.
         """
         versions = self._versions
         for operation in part.writes:
@@ -126,6 +124,8 @@ class Intents:
                 versions.delete(operation.delete.key)
                 continue
             put, lease = operation.put, 0
+            # A put detaches the key from its lease. An increment must keep the lease, so `_intent`
+            # has converted it to a put with `ignore_lease`.
             if put.ignore_lease:
                 present = versions.get(put.key)
                 lease = 0 if present is None else lease_of(present)

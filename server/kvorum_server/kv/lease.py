@@ -54,16 +54,14 @@ def timestamp_command() -> Submission:
 class LeaseState(NamedTuple):
     """The state of one lease. ``deadline`` is its expiry time, in milliseconds on the Raft group's
     clock.
-
-    ``is_ending`` means that the lease has expired or was revoked, but still has keys to delete.
-    ``is_private`` means that the server created the lease automatically for a put with a TTL. In
-    both cases, the lease is deleted together with its last key.
     """
 
     ttl_ms: int
     deadline: int
     is_ending: bool
+    """Whether the lease has expired or was revoked. It exists until all its keys are deleted."""
     is_private: bool
+    """Whether the server created the lease for a put with a TTL. It is deleted with that key."""
     keys: int
     owner: int = 0
     """Number of the user that granted the lease. 0 = no owner; the first user to renew it owns it.
@@ -367,12 +365,9 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease` under the id `identity`, or delete the lease if it has no keys and can
-        never get new ones.
-
-        A lease accepts no new keys if it has expired, was revoked, or was created automatically for
-        a put with a TTL.
-        """
+        """Store `lease` under the id `identity`, or delete the lease if it is no longer needed."""
+        # An expired or revoked lease is stored only until all its keys are deleted. A private lease
+        # serves the single key of a put with a TTL. Neither kind accepts new keys.
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
         self._set(identity, None if is_over else lease)
 

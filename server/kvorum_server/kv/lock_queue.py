@@ -175,7 +175,12 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Queue a blocked request, so that its retry has priority over newer requests."""
+        """Add a request to the lock queue, because its keys are locked or reserved by a
+        transaction. When the client retries the request, it gets those keys before newer requests
+        do.
+
+        `footprint` holds the keys that the request reads and writes.
+        """
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
         if self._meets_abandoned_lock(footprint, log_time):
@@ -203,8 +208,11 @@ class LockQueue:
             self._remove(entry)
 
     def record_commit(self, number: bytes, part: TransactionPart, locked_ms: int) -> None:
-        """Remove the transaction with the id `number` from the lock queue, because it has
-        committed. It held its locks for `locked_ms`.
+        """Record that the transaction with the id `number` has committed, and remove any entries
+        that it still has in the lock queue.
+
+        `locked_ms` is how long the transaction held its locks. The queue uses this duration to
+        estimate when a lock is old enough to count as abandoned.
         """
         self._lock_ms = max(locked_ms, self._lock_ms * 7 // 8)
         self.release(ticket_of(number))
@@ -268,12 +276,14 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether a transaction that is waiting to reserve keys may continue. `entry` is its
-        entry in the lock queue. It may continue only if no conflicting request is ahead of it.
+        """Return whether a transaction's wait in the lock queue is over. `entry` is its queue
+        entry.
 
-        `activate` is true if the transaction wants to use the keys now. In that case, it must also
-        wait until the keys are unlocked and earlier writes are applied. Raise Rejection if it would
-        wait for a stalled transaction.
+        The transaction waits until no conflicting request is ahead of it. If `activate` is true, it
+        also waits until its keys are unlocked and earlier writes are applied.
+
+        Raise Rejection if `activate` is true and the keys are locked by a client that has probably
+        crashed.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -321,11 +331,11 @@ class LockQueue:
         )
 
     def _start_turn(self, own: QueueEntry, log_time: int, last_index: int) -> None:
-        """Record that the queued request `own` is next in line for its keys.
-
-        The request must still wait until the Raft log is applied up to `last_index`, because the
-        log entries up to there may change those keys.
+        """Record that the request `own` has reached the front of the lock queue. `last_index` is
+        the index of the last entry in the Raft log.
         """
+        # The entries that are already in the log may change the request's keys, so the request must
+        # wait until they are applied.
         own.barrier = last_index
         for entry in self._candidates(own.footprint):
             # An expired entry stays queued for a while, and a retry by its client renews it. Reset
@@ -388,8 +398,8 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the lock queue entry that holds the place in line for the command `submission`, or
-        None if there is none. `footprint` holds the keys that the command reads and writes.
+        """Return the lock queue entry of the command `submission`, or None if the command is not
+        queued. `footprint` holds the keys that the command reads and writes.
         """
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
@@ -404,9 +414,11 @@ class LockQueue:
     def _ahead(
         self, footprint: Footprint, own: QueueEntry | None, log_time: int
     ) -> Iterable[QueueEntry]:
-        """Yield the unexpired entries of the lock queue that have priority over a request and may
-        use one of its keys. `footprint` holds the request's keys. `own` is its queue entry, or None
-        if it is not queued yet.
+        """Yield the unexpired entries that are ahead of the entry `own` in the lock queue. Pass
+        None for a request that is not queued yet.
+
+        Only entries that might use a key in `footprint` are yielded. The caller must check for an
+        actual conflict.
         """
         # A backup holds locks in some groups while it waits in others. It therefore goes before
         # all other entries, or it could deadlock with the holder of a reservation.
@@ -482,11 +494,10 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether `command`, while it waits for a lock, has priority over transactions that
-    arrive later. If so, they cannot acquire new locks on its keys before it is retried.
+    """Return whether newer transactions must wait for `command` while it is in the lock queue,
+    instead of locking its keys first.
 
-    Writes outside a transaction get this priority only if the cluster's format version `level` is
-    at least ``RESERVATION_LEVEL``.
+    `level` is the cluster's format version.
     """
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL
@@ -495,8 +506,10 @@ def _may_block_locks(command: Submission, level: int) -> bool:
 
 
 def _is_final(command: Submission, result: Result) -> bool:
-    """Return whether the client is finished with `command` after it receives `result`. This is
-    false if the client is expected to retry, or if `command` only prepares a transaction.
+    """Return whether `result` completes the client's operation, so that no retry or follow-up of
+    `command` is expected.
+
+    For example, a client retries after a conflict, and sends a commit after a prepare.
     """
     if result.HasField("txn"):
         return result.txn.succeeded

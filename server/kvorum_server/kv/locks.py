@@ -87,16 +87,16 @@ class LockTable:
     # --- Queries ---
 
     def may_read(self, key: bytes, asked_at: int = NOW) -> bool:
-        """Return whether `key` may be read. It may not if a transaction has locked it for writing,
-        because that transaction may already have committed in another partition.
+        """Return whether `key` may be read, which is the case unless a transaction has locked it
+        for writing.
 
-        For a retried read, pass the time of the first attempt as `asked_at` (ms, on the Raft
-        group's clock). Only locks acquired up to that time then block the read.
+        `asked_at` is when the client first tried this read (ms, on the Raft group's clock). Later
+        locks are ignored, because their transactions had not committed when the read started.
         """
         writer = self._writers.get(key)
-        # A transaction that locked the key after `asked_at` had not committed when the read
-        # started, so the old value is a correct result. If such locks counted, each retry could be
-        # blocked by a newer one.
+        # A write lock blocks reads because its transaction may already have committed in another
+        # partition. If locks acquired after `asked_at` counted too, each retry could be blocked by
+        # a newer one.
         return writer is None or self._since[writer] > asked_at
 
     def may_write(self, key: bytes) -> bool:

@@ -375,10 +375,7 @@ class KvMachine:
     # --- Command handlers ---
 
     def _put(self, put: Put) -> bytes:
-        """Run a put, with a fast path for the most common case: no options and no locks.
-
-        The fast path must behave like ``Operations.put``; the model test covers both.
-        """
+        """Apply the command `put`, and return its encoded Result."""
         if (
             put.lease
             or put.previous
@@ -389,6 +386,8 @@ class KvMachine:
             or self._locked
         ):
             return self._run(self._operations.put, put)
+        # Fast path: the put has no options, and no key in this group is locked. This code must
+        # behave like `Operations.put`. The tests in test_kv_model.py cover both paths.
         self._versions.put(put.key, put.value)
         result = Result()
         result.put.revision = self._versions.commit()
@@ -449,8 +448,10 @@ class KvMachine:
         return result.SerializeToString()
 
     def _hash_state(self, command: HashState) -> bytes:
-        """Request a hash of this replica's data for a consistency check, by setting ``hash_due``.
-        No hash is requested if this server version does not support ``command.format``.
+        """Apply a command that asks every replica to hash its data for a consistency check. This
+        method only schedules the hashing.
+
+        The command has no effect if it asks for a hash format that this release does not support.
         """
         self.hash_due = command.format == HASH_FORMAT
         result = Result()

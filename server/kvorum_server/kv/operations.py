@@ -132,11 +132,13 @@ class Operations:
     def delete_range(
         self, delete: DeleteRange, result: Result, budget: Budget, bytes_max: int = 0
     ) -> None:
-        """Delete the keys of a range in key order. Stop at the limits in `budget` on the number of
-        keys and the response size. Unless `bytes_max` is 0, also stop once the deleted values have
-        that total size.
+        """Delete the keys of a range in key order, and stop early if a limit is reached.
 
-        An atomic delete that exceeds the budget raises RANGE_TOO_LARGE and deletes nothing.
+        `budget` limits the number of keys and the response size. `bytes_max` limits the total size
+        of the deleted values; 0 means no limit.
+
+        If the flag ``delete.atomic`` is set and the range exceeds `budget`, delete nothing and
+        raise a RANGE_TOO_LARGE error.
         """
         versions, answer = self._versions, result.delete_range
         if self._locks.held:

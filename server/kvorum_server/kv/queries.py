@@ -108,10 +108,10 @@ class Queries:
 
     def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
         """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
-        Reads at a past revision are never blocked. `arm` is the kind of query, such as "get".
+        Reads at a past revision are never blocked.
 
-        The error includes the current time `log_time`. A retry of the query passes that time as
-        ``asked_at``, so that newer locks cannot block the query forever.
+        `arm` is the kind of query, such as "get". `log_time` is the current time on the Raft
+        group's clock (ms).
         """
         try:
             if arm == "get" and not query.get.revision:
@@ -122,6 +122,8 @@ class Queries:
                 # the same revision. A blocked retry is queued ahead of new writers.
                 self._check_range(query, log_time)
         except Rejection as rejection:
+            # The client sends this time back as `query.asked_at` when it retries. A retried get
+            # ignores locks acquired after that time, so that new locks cannot block it forever.
             rejection.error.log_time = log_time
             raise
 

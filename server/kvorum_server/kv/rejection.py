@@ -18,7 +18,8 @@ REWORDED_LEVEL = 5
 class Rejection(Exception):
     """A rejected command or query, with an error code and a one-line message.
 
-    `legacy_message` is the text that releases up to 0.2 store instead of `message`. Never edit it.
+    `legacy_message` is the wording of `message` in kvorum 0.2 and earlier. Never edit it, because
+    old and new replicas must store identical results during an upgrade.
     """
 
     def __init__(
@@ -35,8 +36,8 @@ class Rejection(Exception):
     def stored_result(self, level: int) -> bytes:
         """Return this error as an encoded Result, which must be identical on all replicas.
 
-        `level` is the log entry's format version. Entries from before ``REWORDED_LEVEL`` get the
-        error message that older releases produce.
+        `level` is the format version of the log entry that contains the rejected command. For old
+        format versions, the result has the old wording of the error message.
         """
         result = self.result()
         if self._legacy_message and level < REWORDED_LEVEL:

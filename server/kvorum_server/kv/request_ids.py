@@ -83,20 +83,22 @@ def _name(request: RequestId, user: int) -> bytes:
     A key with a user id is longer than any request id. A client therefore cannot craft a request id
     that matches another user's key.
     """
+    # Different users may send the same request id, so each user's result needs its own key.
     return _stem(request) + encoded_owner(user) if user else request.id
 
 
 def _stem(request: RequestId) -> bytes:
-    """Return the request id `request` in a fixed-length encoding. Cached results are stored under
-    this prefix followed by a user id, because different users may send the same request id.
+    """Return the request id `request` in a fixed-length encoding, for use as a prefix of storage
+    keys.
     """
     return request.id.ljust(ID_BYTES_MAX, b"\0") + bytes([len(request.id)])
 
 
 class RequestIds:
-    """The results of recent requests by request id, so that a retry is not applied twice.
+    """Caches the results of recent requests by request id, so that a retry is not applied twice.
 
-    For each entry, call ``begin_entry``, then ``find`` and ``keep``, then ``finish_entry``.
+    Call ``begin_entry`` before applying a Raft log entry, and ``finish_entry`` afterwards. In
+    between, ``find`` looks up a request's result, and ``keep`` stores a new result.
     """
 
     __slots__ = (
@@ -125,7 +127,9 @@ class RequestIds:
         self._written = self._bytes
 
     def begin_entry(self, stamp: int) -> None:
-        """Delete the expired request results. Call before a log entry is applied."""
+        """Delete expired results from the cache that deduplicates retried requests. Call this
+        before applying a Raft log entry, with the entry's timestamp as `stamp`.
+        """
         self._period = stamp // self._retention_ms
         before = self._row_key(max(0, self._period - 1), b"")
         if not self._bytes or self._first >= before:

@@ -132,11 +132,12 @@ class Session:
 
 
 class SessionTable:
-    """The client sessions of a group, which cache results so that a retry is not applied twice.
+    """The client sessions of a Raft group, which cache results so that a retry is not applied
+    twice. A session is not tied to a connection, so its client may connect through any node.
 
-    For each entry, call ``begin_entry``, then ``check_sequence`` and ``keep``, then
-    ``finish_entry``. A session belongs to a group, not to a stream, so the client may connect
-    through any node.
+    Call ``begin_entry`` before applying a Raft log entry, and ``finish_entry`` afterwards. In
+    between, ``check_sequence`` detects a retried command, and ``keep`` caches a new command's
+    result.
     """
 
     __slots__ = (
@@ -269,8 +270,8 @@ class SessionTable:
             self._remove(session)
 
     def finish_entry(self) -> None:
-        """Finish applying a log entry: write one storage row for each client session that its
-        commands used.
+        """Write the client sessions that the current Raft log entry used to storage, including
+        their newly cached results. Call this after applying the entry.
         """
         for identity in sorted(self._touched):
             session = self._touched[identity]

@@ -52,8 +52,10 @@ class InDoubt:
     """The participants that have not yet ruled out a commit."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return a command that aborts the transaction ``phase.transaction``, once all queried Raft
-        groups have replied that they know of no commit. Until then, return None.
+        """Return a command that aborts the transaction, if all queried Raft groups have replied
+        that they know of no commit. Otherwise return None.
+
+        `phase` is the transaction's stored state.
         """
         if self.pending:
             return None
@@ -114,9 +116,9 @@ class Phases:
 
     def has_pre_committed(self, number: bytes) -> bool:
         """Return whether this Raft group has pre-committed the transaction `number` (phase two of
-        three-phase commit). After that, the group cannot abort it on its own.
+        three-phase commit).
 
-        Aborting is safe before that, because the transaction cannot commit without this group.
+        A group that has pre-committed can no longer abort the transaction on its own.
         """
         return bool(self._phases[number].confirmed)
 
@@ -164,6 +166,10 @@ class Phases:
                     if group in in_doubt.pending:
                         yield self._outcome_request(name, phase, group, in_doubt)
                 elif group not in phase.confirmed:
+                    # In Skeen's original protocol, this group would now commit without contacting
+                    # the other groups. That is unsafe if messages are delayed, because another
+                    # group may have aborted. This group therefore waits for their responses. Each
+                    # group is replicated, so the wait is long only if a group has lost its quorum.
                     yield self._pre_commit_request(name, phase, group, level)
 
     def _pre_commit_request(
@@ -171,11 +177,6 @@ class Phases:
     ) -> DeferredRequest:
         """Build the request that asks the Raft group `group` to pre-commit a transaction (phase two
         of three-phase commit). `phase` is the transaction's stored state.
-
-        In Skeen's original protocol, a pre-committed participant commits after a timeout without
-        contacting the others. That is unsafe if messages are delayed, because another participant
-        may have aborted. Here, it waits for the others' responses instead. They are replicated
-        groups, so the wait is long only if one of them has lost its quorum.
         """
         identity = phase.transaction
 

@@ -126,7 +126,9 @@ class Transactions:
 
     @property
     def oldest_since(self) -> int | None:
-        """The log time at which the oldest unfinished transaction was prepared, or None."""
+        """The time at which the oldest unfinished transaction was prepared, in milliseconds on the
+        Raft group's clock. None if there is no such transaction.
+        """
         for prepared in self._prepared.values():
             return prepared.since
         return None
@@ -213,9 +215,10 @@ class Transactions:
             )
 
     def _end(self, identity: TransactionId, committed: bool) -> bool:
-        """Release a transaction's locks, and apply its writes if `committed`.
+        """End a prepared transaction: release its locks, and apply its writes if `committed`.
 
-        Return whether it used three-phase commit.
+        Return True if the transaction used three-phase commit, and False if it used two-phase
+        commit.
         """
         number = identity.number
         since = self._prepared.pop(number).since
@@ -264,14 +267,17 @@ class Transactions:
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Abort a three-phase transaction in this Raft group. The cause is either a timeout of the
-        transaction's client or an abort in another participating group. A timeout is ignored once
-        this group has pre-committed.
+        """Handle a request to abort a three-phase transaction in this Raft group.
+
+        If this group has already pre-committed the transaction, the request is ignored unless it
+        reports that another group has aborted.
         """
         result.done.SetInParent()
         number = drop.transaction.number
         if number not in self._phases:
             return
+        # `dropped_by` is the other group that has aborted. It is 0 if the transaction's client has
+        # timed out.
         if drop.dropped_by or not self._phases.has_pre_committed(number):
             self._conclude(drop.transaction, committed=False)
 
@@ -411,10 +417,10 @@ class Transactions:
         return ABORTED if self.stamp <= identity.not_after + retention else FORGOTTEN
 
     def _deadline_is_too_far(self, identity: TransactionId) -> bool:
-        """Return whether the transaction's deadline is more than ``transaction_ms_max`` in the
-        future.
+        """Return whether the deadline of the transaction with the id `identity` is more than
+        ``transaction_ms_max`` in the future.
 
-        This Raft group must be ``identity.primary``, because each group has its own clock and the
+        Call this only in the Raft group that decides the transaction's outcome, because the
         deadline refers to that group's clock.
         """
         return identity.not_after > self.stamp + self._config.transaction_ms_max
@@ -427,7 +433,9 @@ class Transactions:
         result.done.SetInParent()
 
     def forget(self, forget: Forget, result: Result, budget: Budget) -> None:
-        """Delete transaction records that are no longer needed."""
+        """Delete the stored outcomes (commit or abort) of completed transactions that are older
+        than the configured retention period.
+        """
         self._decisions.forget(forget, self.stamp, budget, self.level)
         result.done.SetInParent()
 

@@ -78,11 +78,10 @@ class TxnExecution:
             raise
 
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """Run one branch of the etcd-style `txn`, and store the results of its operations in
-        `result`. Each operation sees the writes of earlier ones.
+        """Run the success or the failure branch of the etcd-style `txn`, and store the results of
+        its operations in `result`. Each operation sees the writes of earlier ones.
 
-        `path` holds the outcome of the compares of `txn` and of its nested txns, which selects the
-        success or the failure branch of each.
+        The caller has already evaluated the compares, and passes the chosen branch in `path`.
         """
         answer = result.txn
         answer.succeeded = path.succeeded
@@ -97,11 +96,8 @@ class TxnExecution:
         answer.revision = self._versions.revision_so_far
 
     def _run_one(self, operation: Operation, result: Result) -> None:
-        """Run one operation of a Txn command. The operation must not be a nested Txn.
-
-        A read at a past revision is limited to a single key. To read a range at a past revision, a
-        client can send a separate query. The result is the same, because past revisions never
-        change.
+        """Run one operation of a Txn command, and store its result in `result`. The operation must
+        not be a nested Txn.
         """
         operations, budget = self._operations, self._budget
         match operation.WhichOneof("operation"):
@@ -119,6 +115,8 @@ class TxnExecution:
                 self._check_put(operation.increment.key)
                 operations.increment(operation.increment, result, budget)
             case "range":
+                # This call rejects a read of several keys at a past revision. A client can read
+                # them outside the txn with the same result, because past revisions never change.
                 operations.range(operation.range, result, budget)
                 is_get = not operation.range.range_end and not operation.range.count_only
                 if is_get and result.range.next_key and self._level >= COMPLETE_GETS_LEVEL:

@@ -41,7 +41,8 @@ class Operation(NamedTuple):
 class RestApi:
     """Serves the REST API on one node, and checks the client's permissions for each request.
 
-    `hosts` returns the host names under which the API may be requested.
+    `hosts` is a function that returns the names allowed in a request's ``Host`` header. IP
+    addresses and ``localhost`` are always allowed.
     """
 
     def __init__(

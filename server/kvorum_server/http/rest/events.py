@@ -56,7 +56,9 @@ def encode_events(events: list[WatchEvent]) -> bytes:
 
 
 def encode_existing(items: Iterable[Item]) -> bytes:
-    """Encode `items`, which existed before a watch started, as ``put`` events without IDs."""
+    """Encode the key-value pairs `items`, which existed before a watch started, as server-sent
+    events. Each event has the type ``put`` and no ``id`` field.
+    """
     return b"".join(format_event("put", item_document(item)) + b"\n" for item in items)
 
 
