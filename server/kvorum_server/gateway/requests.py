@@ -154,7 +154,7 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
         if kind.startswith("lease_"):
             raise InvalidRequest(
                 "a txn cannot grant, renew or revoke a lease, because a lease spans all "
-                "partitions: use the lease calls"
+                "partitions: call LeaseGrant, LeaseKeepAlive or LeaseRevoke instead"
             )
         if kind == "txn":
             check_txn(operation.txn, depth + 1)

@@ -193,11 +193,8 @@ class History:
             if other is None:
                 raise DamagedRows(
                     self.space,
-                    (
-                        f"the change event of revision {revision} is missing from storage: part "
-                        f"{chunk} of the event batch that ends at revision {last_revision} does "
-                        "not exist"
-                    ),
+                    f"the value that a key had at revision {revision} is missing from storage "
+                    f"(expected in row {chunk} of the events up to revision {last_revision})",
                 )
             events = other
         _, key_bytes, version_bytes = EVENT.unpack_from(events, offset)
@@ -207,10 +204,8 @@ class History:
         if escape(events[key_start:version_start]) != escaped or mod_revision(version) != revision:
             raise DamagedRows(
                 self.space,
-                (
-                    f"the stored history of a key is corrupt: its record for revision {revision} "
-                    "points to the change event of another key or revision"
-                ),
+                f"looking up the value that a key had at revision {revision} returned the value "
+                "of another key or revision",
             )
         return version
 

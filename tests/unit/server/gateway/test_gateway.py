@@ -127,7 +127,7 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
         (
             api.TxnRequest(failure=[wire.Operation(lease_revoke=wire.LeaseRevoke(lease=1))]),
             "",
-            "use the lease calls",
+            "call LeaseGrant, LeaseKeepAlive or LeaseRevoke instead",
         ),
         (api.TxnRequest(success=[nested(33)]), "", "more than 32 deep"),
         (api.LeaseGrantRequest(ttl_ms=-1), "", "positive number of seconds"),
