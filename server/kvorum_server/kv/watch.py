@@ -88,10 +88,11 @@ class Subscribers:
 
 
 class WatchGroup:
-    """A set of watches that advance through the event history together. Each has received all its
-    events before ``position``, a point in that history.
+    """A set of watches that all need the same event next, so they can read the event history
+    together.
 
-    If the position is in the future, the group waits until the history reaches it.
+    ``position`` identifies that event as (revision, index within the revision). The event may not
+    exist yet, for example if a watch starts at a future revision.
     """
 
     __slots__ = ("_index", "_queued", "_subscribers", "count", "position")
@@ -204,8 +205,8 @@ class GroupWatches:
     # --- Adding and removing watches ---
 
     def begin(self, watch: GroupWatch) -> None:
-        """Register a new watch, initially paused. Call :meth:`join` to start delivering events to
-        it.
+        """Register the new `watch` in a paused state. The watch receives no events until the caller
+        activates it with :meth:`join`.
         """
         self.members[watch] = None
 
@@ -314,15 +315,17 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the position of the next set of watches that the set `watch_group` will catch up
-        with as it reads newer events. Return the constant ``NOWHERE`` if there is no such set.
+        """Return the position in the event history of the nearest watch that is ahead of the
+        watches in `watch_group`. Return the constant ``NOWHERE`` if no active watch is ahead.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Move the set of watches `watch_group` forward to `position` in the event history. Any
-        other set of watches that it catches up with is merged into it. Return the merged set.
+        """Move the watches in `watch_group` forward to `position` in the event history, and merge
+        them with the other watches that they reach on the way. Return the merged WatchGroup.
+
+        The caller must already have queued the events before `position` for all these watches.
         """
         while (meeting := self._next_position(watch_group)) <= position:
             other = self._watch_groups[meeting]
@@ -341,12 +344,9 @@ class GroupWatches:
         return queued
 
     def check_invariants(self) -> None:
-        """Raise AssertionError if the sets of watches, one per position in the event history, are
-        inconsistent.
-
-        No set may be empty, and no two sets may have the same position. Every watch must be in
-        exactly one set, unless it is paused.
-        """
+        """Raise AssertionError if the data structures that track the watches are inconsistent."""
+        # No watch group may be empty, and no two may have the same position. Every watch must be in
+        # exactly one watch group, unless the watch is paused.
         assert self._positions == sorted(self._watch_groups), (
             "the positions differ from the watch groups"
         )

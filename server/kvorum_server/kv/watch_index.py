@@ -120,7 +120,9 @@ class WatchIndex(Generic[AnyWatcher]):
         span.watchers[watcher] = None
 
     def remove(self, watcher: AnyWatcher) -> None:
-        """Remove a watcher that is in the index."""
+        """Remove `watcher`, so that lookups by key no longer find it. The caller must have added it
+        with :meth:`add`.
+        """
         self._count -= 1
         if not watcher.range_end:
             watchers = self._points[watcher.key]

@@ -189,13 +189,14 @@ class Access:
         return not is_present and any(one.name == name for one in roster.removed.values())
 
     def token_end(self, token: str) -> int | Error | None:
-        """Return the expiry time of the login token `token`, on the cluster's clock. Return an
-        Error if the token fails verification.
+        """Return when the login token `token` expires, in milliseconds on the clock that timestamps
+        Raft log entries (not Unix time).
 
-        Return None if auth is disabled, or if the client has not logged in. In the latter case,
-        `token` is empty or holds only a user name.
+        Return an Error if the token is invalid. Return None if auth is disabled or the client has
+        not logged in.
         """
         accounts = self._accounts
+        # A client that has not logged in sends either nothing or its user name in place of a token.
         if accounts is None or not accounts.enabled or not token or claimed_user(token) is not None:
             return None
         try:

@@ -56,12 +56,11 @@ class Balancing:
     def plan(
         self, replica: Replica, catalog: CatalogMachine, bootstrap: Bootstrap
     ) -> list[Submission]:
-        """Return the commands that move replicas or leaders between nodes. The leader of the
-        catalog (the metadata group) calls this every few ticks and proposes them.
+        """Return commands that rebalance the cluster by moving replicas or leaders between nodes.
+        The caller must propose these commands.
 
-        `replica` is the catalog replica, which knows the connectivity and disk state of all nodes.
-        Replicas move off a node that has been absent for ``node_absence_ms_max``. A new leader
-        restarts that timer, so data may move late but never early.
+        Called every few ticks on the leader of the catalog (the Raft group that stores the
+        cluster's metadata). `replica` is this node's replica of that group.
         """
         roster = catalog.roster
         connected = set(reachable(replica, self._peers).values())
@@ -70,6 +69,8 @@ class Balancing:
             for member in roster.members
             if member not in connected
         }
+        # Replicas move off a node that has been absent for `node_absence_ms_max`. A new catalog
+        # leader measures each absence from zero again, so data may move late but never early.
         absence_ticks_max = self._config.node_absence_ms_max // self._config.tick_ms
         lost = {
             m

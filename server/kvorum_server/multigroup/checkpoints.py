@@ -70,17 +70,18 @@ class Checkpoints:
         self._is_requested = True
 
     def check_logs(self, *, disk_full: bool) -> None:
-        """Request a checkpoint (a flush of the applied state to disk) if a Raft log must be
-        compacted. Called once per timer tick.
+        """Request a checkpoint if any Raft log needs to be compacted. Called once per timer tick.
 
-        A log must be compacted if it exceeds ``log_bytes_max``, or if it contains an entry that an
-        operator told this node to skip.
+        A checkpoint flushes the applied state to disk, which allows the applied log entries to be
+        deleted.
         """
         self._is_disk_full = disk_full
-        # An oversized log accepts no new entries. Check its actual size, because `_log_bytes` omits
-        # the entries that were loaded at startup or were unapplied at the last checkpoint. A
-        # skipped entry must be removed because a new replica would receive it from this log and
-        # apply it, without knowing that it was skipped.
+        # A log needs to be compacted in two cases:
+        # - It exceeds `log_bytes_max`, and so accepts no new entries. Check its actual size,
+        #   because `_log_bytes` omits the entries that were loaded at startup or were unapplied at
+        #   the last checkpoint.
+        # - It holds an entry that this node did not apply because an operator ran `recover
+        #   --skip-entry`. A new replica would receive that entry from this log and apply it.
         self._is_overdue = any(
             (
                 replica.consensus.log_bytes > self._config.log_bytes_max

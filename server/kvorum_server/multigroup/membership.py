@@ -113,8 +113,11 @@ class MembershipManager:
     # --- Every tick ---
 
     def tick(self, outbox: Outbox) -> list[Replica]:
-        """Compare the actual members of this node's Raft groups with the desired ones, and start
-        any change that is due. Return the replicas of the groups that were compared.
+        """Check whether this node's Raft groups have their desired members, and propose membership
+        changes where needed. Return the replicas that were checked.
+
+        All groups are checked periodically. A group that is new or is changing its members is
+        checked on every tick.
         """
         self._ticks += 1
         is_for_all = self._ticks >= self._next_check_at()
@@ -355,26 +358,25 @@ class MembershipManager:
         return not is_member and (is_known or self._is_forgotten(replica))
 
     def _is_forgotten(self, replica: Replica) -> bool:
-        """Return whether `replica` is a learner that has had no contact with a leader for so long
-        that it was probably removed from its Raft group.
+        """Return whether `replica` is a learner that was probably removed from its Raft group,
+        because no leader has contacted it for ``FORGOTTEN_TIMEOUTS`` election timeouts.
 
-        The time limit is ``FORGOTTEN_TIMEOUTS`` election timeouts.
-
-        Always return False for the catalog (the metadata group), which may merely have no leader.
-        Every member has a catalog replica, so a node that deleted its own would consider itself
-        permanently removed from the cluster. A node that really was removed is notified by its
-        peers.
+        Always return False for the catalog (the metadata group).
         """
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
         timeout = FORGOTTEN_TIMEOUTS * self._config.election_ticks_max
         is_silent = replica.consensus.elapsed >= timeout
+        # A result of True can cause the replica to be deleted. That is too risky for the catalog,
+        # which may merely have no leader: a node that has deleted its catalog replica considers
+        # itself permanently removed from the cluster. A node that really was removed is notified by
+        # its peers instead.
         return is_silent and not is_voter and replica.group != CATALOG_GROUP
 
     # --- Calls ---
 
     def join_requested(self, event: JoinRequested, outbox: Outbox) -> None:
-        """Propose to add a joining node as a member, if an operator has allowed its name to
-        join.
+        """Handle a node's request to join the cluster by proposing that node as a new member.
+        Ignore the request unless an operator has registered the node with ``kvorum member add``.
         """
         catalog = self._directory.catalog
         if catalog is None or event.name not in catalog.roster.expected:

@@ -18,7 +18,9 @@ class PlaintextPeers:
         self._accepts: dict[NodeId, bool | None] = {}
 
     def connected(self, event: PeerConnected) -> None:
-        """Record whether a newly connected peer accepts connections without TLS."""
+        """Handle a new peer connection by storing whether that peer accepts connections without
+        TLS. Auth cannot be enabled while any member accepts such connections.
+        """
         # The value stays current: a peer must restart to change it, and then connects again.
         self._accepts[event.peer] = event.accepts_plaintext
 

@@ -47,9 +47,7 @@ def next_step(
        of the new voters.
     3. When the joint configuration is committed, the old half is dropped.
 
-    Safety does not depend on an up-to-date catalog. Each step is committed by the group's own
-    quorums, and a configuration records the placement version that it follows. A leader with an
-    older catalog takes no step, so it cannot undo a change.
+    It is safe to pass an outdated `placement`: it never undoes a change made for a newer one.
 
     >>> three = Configuration.initial((11, 22, 33))
     >>> seats = [Seat(identity=identity, voter=True) for identity in (11, 22, 44)]
@@ -67,6 +65,9 @@ def next_step(
     if configuration.is_joint:
         final = _with(configuration, configuration.voters, (), configuration.learners)
         return _unless_stuck(configuration, final, able, name_of)
+    # A configuration records the version of the placement that it was made for. A lower version
+    # means that this leader's copy of the catalog is outdated, so take no step. Safety does not
+    # depend on the catalog, because the group's own quorums commit each step.
     if placement.version < configuration.version:
         return Step()
     seats = {seat.identity: seat for seat in placement.seats}
@@ -180,14 +181,15 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Return a membership step that proposes the Raft configuration `changed`, if the group stays
-    available with it. Otherwise return a step that names the nodes to wait for.
+    """Check that a Raft group would stay available after changing from `configuration` to
+    `changed`. The check passes if the healthy replicas, `able`, form a quorum of `changed`.
 
-    The group stays available if the replicas in `able` form a quorum of `changed`. These are the
-    replicas that responded recently and have intact data.
+    Return a Step that holds either `changed` or, if the check fails, a message that names the
+    unhealthy voters.
     """
-    # A voter that has lost its data can still help to commit entries. It is excluded from `able`
-    # anyway, because it may need to copy the data from a voter that this change would remove.
+    # `able` holds the replicas that responded recently and have intact data. A voter that has lost
+    # its data can still help to commit entries. It is excluded from `able` anyway, because it may
+    # need to copy the data from a voter that this change would remove.
     if keeps_serving(configuration, changed, able):
         return Step(changed)
     missing = [

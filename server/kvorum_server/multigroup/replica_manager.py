@@ -566,12 +566,13 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Before the node stops, propose a no-op entry in every Raft group that has leases.
-
-        Leases expire by the group's clock, which is stored only in the timestamps of log entries.
-        If all nodes stop, that clock resumes from the last entry of the new leader. Without the
-        no-op, every lease would be extended by the time between that entry and the stop.
+        """Before the node stops, save the current time in the log of every Raft group that has
+        leases, by proposing a no-op entry.
         """
+        # Leases expire by the group's clock, which is stored only in the timestamps of log entries.
+        # After all nodes restart, the clock resumes from the last timestamp in the leader's log. If
+        # that timestamp were 10 seconds older than the shutdown, every lease would last 10 seconds
+        # longer.
         for replica in self._activate_all():
             if replica.consensus.rebuilding or not replica.machine.status().leases:
                 continue
@@ -631,11 +632,11 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether the time at which this node began to shut down is durably stored in the log of
-        each of its Raft groups that has leases.
+        """Whether every Raft group that has leases has saved the shutdown time in this node's log
+        on disk.
 
-        The node waits for this before it exits. Leases expire according to the timestamps in the
-        log, so a missing timestamp would extend them after a restart.
+        The node waits for this before it exits, so that leases keep their remaining TTL across a
+        restart.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

@@ -100,10 +100,12 @@ class ReplicaRegistry:
         self.config = with_cluster_settings(self.config, bootstrap)
 
     def add(self, recovered: RecoveredReplica) -> Replica:
-        """Create, register and return the replica that startup read from the write-ahead log.
+        """Create a replica from `recovered`, the data read from the write-ahead log at startup.
+        Register the replica and return it.
 
-        Raise StateDamaged if its state machine has lost data that was flushed to disk. Raise
-        WalDamage if an applied entry is missing from the log (entries are always logged first).
+        Raise StateDamaged if the replica's state machine is older than its last recorded
+        checkpoint. Raise WalDamage if the state machine has applied an entry that is missing from
+        the log.
         """
         assert self.bootstrap is not None
         group = recovered.group
@@ -116,6 +118,7 @@ class ReplicaRegistry:
         if applied < promised and not recovered.state_lost:
             raise StateDamaged(group, applied, recovered.checkpoint_index)
         last_index = recovered.log_start[0] + len(recovered.entries)
+        # Entries are always logged before they are applied, so the log must have lost data.
         if applied > last_index and not recovered.state_lost:
             reason = f"group {group} ends at entry {last_index}, but its state has entry {applied}"
             raise WalDamage(segment_name(self._log_end.segment), self._log_end.offset, reason)

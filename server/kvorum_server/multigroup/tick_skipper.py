@@ -21,12 +21,8 @@ from kvorum_server.replica.replica import Replica
 
 
 class TickSkipper:
-    """Decides how many periodic timer ticks a node may sleep through while all its replicas are
-    idle.
-
-    Checking every replica after every event would be too slow. Each tick therefore calls ``reset``
-    and checks all replicas. Until the next tick, only the replicas that handle an event are checked
-    again, and a replica that is found busy prevents skipping until then.
+    """Decides how many periodic timer ticks an idle node may skip, so that the node wakes up less
+    often and uses less CPU time.
     """
 
     def __init__(
@@ -43,6 +39,9 @@ class TickSkipper:
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
         """One tick more than the heartbeat interval of an idle group."""
+        # Checking all replicas for work after every event would be too slow. They are all checked
+        # only when a tick runs. Between ticks, only the replicas that handle an event are checked.
+        # Once a replica is found to have work, this flag stays False until the next tick.
         self._is_idle = False
 
     def reset(self) -> None:
@@ -58,16 +57,17 @@ class TickSkipper:
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
-        """Mark the node as busy, so that it does not sleep through the next tick, if `replica` has
-        timers or other work for the upcoming ticks.
+        """If `replica` has work to do in the upcoming timer ticks, prevent the node from skipping
+        the next tick.
         """
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Mark the node as busy if a log write is in flight or a replica has work. A busy node does
-        not sleep through the next timer tick.
+        """Prevent the node from skipping the next timer tick if a log write is in flight or a
+        replica in `active` has work to do.
 
-        Only the replicas that have just handled an event need checking. Pass them as `active`.
+        Call this after each turn (one batch of events). `active` holds the replicas that handled
+        those events.
         """
         if self._writes:
             self._is_idle = False
@@ -85,11 +85,8 @@ class TickSkipper:
 
     @property
     def skippable_ticks(self) -> int:
-        """The number of upcoming timer ticks that have no work, so that the node may sleep through
-        them.
-
-        A tick in which this node sends heartbeats is never skipped. A node that leads no group is
-        normally woken by a heartbeat before its sleep ends.
+        """The number of upcoming timer ticks that the node may skip because it has nothing to do in
+        them. A tick in which the node must send heartbeats is never skipped.
         """
         if not self._is_idle or self._writes or self._group_requests.has_pending:
             return 0
@@ -99,17 +96,19 @@ class TickSkipper:
         if interval:
             ticks = interval - 1 - now % interval
         else:
-            # Without this limit, the heartbeats of one group could renew the sleep again and again,
-            # and so delay the election of another group.
+            # This node leads no group, so an incoming heartbeat normally ends its sleep early. The
+            # sleep must also end before any election timeout. Otherwise the heartbeats of one group
+            # could renew the sleep again and again, and so delay the election of another group.
             ticks = self._skipped_max
             for replica in replicas:
                 ticks = min(ticks, replica.consensus.times_out_at - now - 1)
         return max(0, min(ticks, self._membership.ticks_until_check - 1))
 
     def skip(self, ticks: int) -> None:
-        """Add the number of timer ticks that the idle node slept through to the node's tick
-        counter. Each replica catches up with that counter when it next handles an event.
+        """Add `ticks`, the number of timer ticks skipped while the node was idle, to the node's
+        tick counters. The skipped ticks are only counted, never run.
         """
+        # Each replica copies this counter when it next handles an event.
         self._replicas.ticks += ticks
         self._membership.advance(ticks)
 

@@ -59,11 +59,14 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return how far this connection's watches on the Raft group `group` have progressed
-        through the group's event history. `end` is the current end of that history.
+        """Return the (position, watch id) pair for a progress notification about this connection's
+        watches on the Raft group `group`.
 
-        The result is a (position, watch id) pair for a progress notification. Every watch with that
-        id or a lower one has received all of its events before that position.
+        The position is how far the slowest watch has read the group's event history. It is at most
+        `end`, the end of that history.
+
+        The watch id tells the client which watches the notification covers: those with that id or a
+        lower one.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -325,8 +328,8 @@ class WatchManager:
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
     def _is_cut_off(self, group: GroupId, now: int) -> bool:
-        """Return whether this node's replica of `group` has not been known to be up to date with
-        its leader for longer than ``watch_silence_ms_max``.
+        """Return whether more than ``watch_silence_ms_max`` has passed since this node's replica of
+        `group` was last known to be up to date with its leader.
 
         Watches on such a replica must move to another node. If they stayed, their clients would
         receive no events and wrongly conclude that no keys have changed.
@@ -386,14 +389,11 @@ class WatchManager:
     # --- Progress notifications ---
 
     def _send_progress(self, now: int, outbox: Outbox) -> None:
-        """Send the watch progress notifications that are due.
+        """Send the watch progress notifications that are due. A notification reports the revision
+        up to which a connection's watches on one Raft group have received all events.
 
-        A notification reports the revision up to which a connection's watches on one Raft group
-        have received all events. One is due after a watch is created, after a compaction, and
-        periodically. It follows the events, and is sent as soon as the watches are up to date.
-
-        A notification that the client has requested is sent immediately, because clients use it to
-        check that the node is alive.
+        A notification becomes due periodically, after a watch is created, after a compaction, and
+        when the client requests one.
         """
         if now >= self._progress_due_at:
             self._progress_due_at = now + self._config.watch_progress_interval_ms
@@ -408,6 +408,8 @@ class WatchManager:
             if watcher.is_paused:
                 continue
             position, newest = watcher.reached(group, changes.next_position)
+            # A notification normally waits until the watches have received all existing events. A
+            # requested one does not wait, because clients use it to check that the node is alive.
             if position == changes.next_position:
                 del self._due_progress[connection, group]
             elif is_requested:

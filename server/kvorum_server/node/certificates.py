@@ -26,8 +26,10 @@ class Validity:
 
 
 class Certificates:
-    """Reports the validity periods of the TLS certificate that the node is using. During a renewal,
-    that certificate may differ from the one on disk.
+    """Provides the validity periods of two TLS certificates: the node's own and its CA's.
+
+    The node's certificate is the one currently in use. During a renewal, the file on disk may
+    already hold a different one.
     """
 
     def __init__(self, tls: Tls | None) -> None:

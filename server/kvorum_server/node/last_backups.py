@@ -41,7 +41,7 @@ class LastBackups:
             return
 
     def note(self, group: GroupId, moment: float) -> None:
-        """Record a complete backup of `group`."""
+        """Record that a backup of the Raft group `group` finished at the Unix time `moment`."""
         self.of[group] = moment
         fresh = self._path.with_suffix(".new")
         try:
@@ -61,9 +61,11 @@ class LastBackups:
         return max((at for at in times if _is_plausible(at, now)), default=0.0)
 
     def unrecorded(self, catalog: CatalogMachine | None, now: float) -> list[RecordBackup]:
-        """Return commands that store this node's backup times in `catalog`, the cluster's shared
-        metadata. There is one command for each group whose last backup from this node is not
-        recorded there yet.
+        """Return commands that record in the cluster's metadata when this node last served a backup
+        of each Raft group.
+
+        `catalog` is the current metadata, and is only read. Times that it already contains are left
+        out.
         """
         if catalog is None or catalog.level < BACKUP_TIMES_LEVEL:
             return []

@@ -38,11 +38,11 @@ LONG_TICKS_MIN = 20
 class LargestMessages:
     """The maximum size in bytes of one message to a peer (``of_nodes``) and to a client
     (``of_clients``).
-
-    Several messages are sent together in one frame. These limits leave FRAME_BYTES_MAX bytes for
-    the messages that are already in the frame.
     """
 
+    # Messages are batched into frames, and a frame accepts more messages until it reaches its
+    # target size, FRAME_BYTES_MAX. The last message can therefore follow almost that many bytes,
+    # and the whole frame must still fit within the receiver's hard limit.
     of_nodes: int = PEER_MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES
     of_clients: int = MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES
 

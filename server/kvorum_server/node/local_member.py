@@ -147,12 +147,10 @@ class LocalMember:
     def contacts(self, connected: int) -> list[Contact]:
         """Return the nodes to connect to. `connected` is the number of peers connected now.
 
-        These are the members in the cluster's metadata. If this node has no metadata yet, they are
-        the cluster's initial members or the nodes in the server options.
+        The result lists the members in the cluster's metadata. If this node has no metadata yet,
+        the result lists the cluster's initial members or the nodes in the server options.
 
-        A member may have moved, so an address that was changed in the server options is included
-        too. While this node cannot reach a majority, all addresses in the server options are
-        included.
+        A member may appear more than once, with different addresses, because it may have moved.
         """
         manager, bootstrap = self._manager, self._manager.bootstrap
         known = manager.directory.contacts()
@@ -167,10 +165,12 @@ class LocalMember:
         else:
             identities = {contact.name: contact.identity for contact in known}
             if 2 * (connected + 1) <= len(known):
-                # All members may have moved and moved back, so try the old addresses too.
+                # This node cannot reach a majority, so try every address in the server options.
+                # All members may have moved and then moved back to those addresses.
                 text = self._initial_cluster.members if self._initial_cluster else ()
                 old = _members_at(text, identities)
                 known = (*old, *known, *map(Contact, self.joins))
+            # Add the addresses in `initial_cluster` that were edited after the cluster was created.
             known += _members_at(self._moved.items(), identities)
             known += self._swapped_contacts(known)
         return [
@@ -221,9 +221,10 @@ class LocalMember:
         return named is not None and self._config.name == named.bootstrapper
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        """Return the record of a new cluster's initial members and settings, once all initial nodes
-        have connected. Only the first node in ``initial_cluster`` gets the record, and only once.
-        All other calls return None.
+        """Create and return the record of a new cluster's initial members and settings.
+
+        Return None unless this node is listed first in ``initial_cluster`` and all other listed
+        nodes have connected. Also return None if an earlier call has already created the record.
 
         `fresh` has the handshakes of the connected nodes that belong to no cluster yet.
         """

@@ -224,14 +224,10 @@ class BackupLoader:
     def _finish_groups(self, engine: RocksEngine) -> None:
         """Write each restored partition's starting log index, revision and leases to `engine`. Call
         this after all key-value items of the backup have been loaded.
-
-        If the number of partitions changes, a new partition gets items from several old ones. Its
-        revision, log index, term and timestamp must not go backwards, so they are based on the
-        highest values of all old partitions.
-
-        In that case, leases also get new ids, because the ids of different partitions may collide.
-        Leases without keys are dropped, and clients must request new leases.
         """
+        # If the number of partitions changes, a new partition gets items from several old ones. Its
+        # revision, log index, term and timestamp must not go backwards, so they are based on the
+        # highest values of all old partitions.
         farthest = BackupGroup(
             revision=max(saved.revision for saved in self._saved.values()),
             index=max(saved.index for saved in self._saved.values()),
@@ -247,6 +243,9 @@ class BackupLoader:
             self.groups[group] = dataclasses.replace(restored, meta=meta)
             if restored.replica is not None:
                 engine.write({MetaRow.key(restored.space): meta.encode()})
+                # If the number of partitions changes, only the leases that have keys are restored.
+                # They get new ids, because the ids of different partitions may collide. Clients do
+                # not know the new ids, so all clients must request new leases.
                 engine.write(restored_leases(restored.space, meta, self._leases[group].values()))
 
     def _damaged(self, reason: str) -> CorruptBackup:

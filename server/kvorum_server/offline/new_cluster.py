@@ -186,7 +186,9 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
 
 
 def _holds_any(replica: RecoveredReplica) -> bool:
-    """Return whether `replica` is a voter or has ever received data from its Raft group."""
+    """Return whether `replica` has joined its Raft group. A replica has joined if it is a voter, or
+    if it has ever received data from the group.
+    """
     is_voter = replica.replica in newest_configuration(replica).all_voters()
     return is_voter or bool(replica.entries) or replica.log_start[0] > 0
 
@@ -439,8 +441,8 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
     The entry has a higher term than any that the replica has seen, and goes at the end of its log.
     Committing it also commits all earlier entries, which may hold acknowledged writes.
 
-    `version` is a version of the cluster's metadata. The group's leader will ignore any desired
-    membership that is older than `version`.
+    `version` must be the log index at which the cluster's metadata drops the lost nodes. It
+    prevents a leader with older metadata from adding those nodes back.
     """
     end, before = _end_of(replica), newest_configuration(replica)
     # `version` is a log index of the catalog. It may be lower than `before.version`, because this

@@ -105,8 +105,11 @@ class Restore:
         return int.from_bytes(self.derive(f"node {name}", checksum, IDENTITY_BYTES), "big") or 1
 
     def bootstrap(self, header: BackupHeader, checksum: bytes) -> Bootstrap:
-        """Return the record of the restored cluster's initial members and settings. Raise
-        ConfigError for invalid options.
+        """Return the Bootstrap protobuf message for a cluster that is being restored from a backup.
+        The message lists the cluster's initial members and settings.
+
+        `header` and `checksum` come from the backup file. Raise ConfigError if the restore options
+        are invalid.
         """
         names = [name for name, _ in self.cluster.members]
         return make_bootstrap(
@@ -382,8 +385,8 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """Add the command-line options that make the restored cluster differ from the backup. They
-    raise its revisions, set its write quorum, or omit its users.
+    """Add the command-line options that make the restored cluster differ from the backup, such as
+    ``--without-users`` and ``--revision-bump``.
     """
     options.add_argument(
         "--revision-bump",

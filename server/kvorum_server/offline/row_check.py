@@ -301,6 +301,7 @@ class RowCheck:
             case HistoryKind.POINTER:
                 _, superseding, _, _ = POINTER.unpack(row)
                 if superseding > meta.compacted_revision:
+                    # A past version stores the revision that replaced it, which must exist too.
                     self._check_superseding(escaped, superseding)
                     if revision > meta.compacted_revision:
                         self._unmatched += 1
@@ -341,10 +342,10 @@ class RowCheck:
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
-        """Raise InvalidRow unless a version or a deletion of a key is stored at the revision
-        `superseding`. `escaped` is the key in its storage encoding.
+        """Check that a key was written or deleted at the revision `superseding`. Raise InvalidRow
+        if the database has no record of such a change.
 
-        Called for an old version of the key that claims to have been replaced at that revision.
+        `escaped` is the key in its storage encoding.
         """
         history = self._history_prefix + escaped
         current = self._engine.get(self._current_prefix + escaped)

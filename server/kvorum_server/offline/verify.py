@@ -148,7 +148,7 @@ def state_of(data: Path) -> Iterator[Engine]:
     """Open the RocksDB database of a stopped node in read-only mode, and yield it. Raise
     EngineDamage if it cannot be opened.
 
-    The engine is empty if there are no state files.
+    If the data directory `data` contains no database, yield an empty in-memory database instead.
     """
     if not _has_state(data / STATE_DIRECTORY):
         yield MemoryEngine()

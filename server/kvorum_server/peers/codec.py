@@ -193,10 +193,10 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 
 def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
-    """Return one tuple per heartbeat from a batch that is encoded by column. `fields` holds one
-    list per heartbeat field.
+    """Convert a batch of heartbeats from one list per field to one tuple per heartbeat.
 
-    `newer` is the list for one more field. It defaults to zeros, because older releases omit it.
+    `fields` holds the lists of all fields except the last. The last field's list, `newer`, is
+    separate because older releases do not send it. If that list is empty, zeros are used.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])

@@ -182,12 +182,15 @@ class Dialling:
         return wanted
 
     def ended(self, identity: NodeId) -> None:
-        """Record that a connection attempt has failed or that its stream has ended.
+        """Record the end of an attempt to connect to this peer, and set the delay before the next
+        attempt.
 
-        `identity` is the peer's node id, or 0 if no stream was established. When a stream ends,
-        this node's replicas are notified of the disconnect only if the next attempt fails too.
+        Pass the peer's node id as `identity` if a stream was established and has now closed. Pass 0
+        if the attempt failed.
         """
         if not identity:
+            # `_lost` is the peer whose stream closed just before this attempt, if any. Report that
+            # disconnect to the replicas only now that reconnecting has failed.
             self._streams.report_lost(self._lost)
         self._lost = identity
         self._backoff = self._streams.retry_seconds_max if identity else RETRY_SECONDS_MAX
@@ -358,12 +361,11 @@ class PeerStreams:
         return PeerFrame(hello=hello).SerializeToString()
 
     def accept(self, first: bytes, certified: str = "") -> StreamDecision:
-        """Validate `first`, the handshake message of an incoming peer connection. Return whether
-        the stream is established and, if it is rejected, the reason.
+        """Validate `first`, the handshake message of an incoming peer connection, and return a
+        StreamDecision. `certified` is the name in the peer's certificate, or empty without TLS.
 
-        Unless the decision has a ``status``, the caller replies with :meth:`answer`.
-
-        `certified` is the name in the peer's certificate, or empty without TLS.
+        If the result's ``status`` field holds an error code, the caller must close the stream with
+        that code. Otherwise the caller must send the handshake reply that :meth:`answer` returns.
         """
         hello = PeerHello(name="an unknown node")
         try:
@@ -518,11 +520,13 @@ class PeerStreams:
         """Store the address that a connecting member advertises in its handshake `hello`, if this
         node does not know that address yet.
 
-        The member may have moved. It may also have joined while this node was down, and no other
-        known member may be left to report it.
+        An address can be unknown because the member has moved, or because it joined while this node
+        was down.
         """
         if hello.identity in self._streams or self._member.introduction().bootstrap is None:
             return
+        # The handshake can be the only source of the address, because all other members that this
+        # node knows may have left the cluster.
         if not is_wildcard(hello.address) and not self._is_address_known(hello):
             self._record_move(hello.address, hello)
 
@@ -589,8 +593,10 @@ class PeerStreams:
             self._expelled(reason)
 
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
-        """Log that this node connected to the peer `name` and rejected its handshake. A permanent
-        rejection also stops this node if it has not joined a cluster yet.
+        """Log that this node connected to the peer `name` and rejected its handshake.
+
+        If this node has not joined a cluster yet, also stop the node, because retrying cannot
+        succeed. The exception is a NotExpected rejection, which is temporary.
         """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None

@@ -425,13 +425,12 @@ class CatalogMachine:
 
     def _raise_level(self, command: RaiseLevel) -> Error | None:
         """Raise the cluster's feature level (the version of the replicated formats) if every member
-        supports the new one. Otherwise return an error.
+        supports the new level. Otherwise return an error.
 
-        A request for a level that is already reached changes nothing.
-
-        The level never decreases, because the log may then contain entries that older releases
-        cannot apply.
+        A request for the current level or a lower one changes nothing.
         """
+        # Never lower the level. The log may already contain entries in the current level's formats,
+        # which older releases cannot apply.
         if command.level < self._level:
             return None
         for member in self.members():

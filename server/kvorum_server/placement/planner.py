@@ -24,12 +24,11 @@ def ring_nodes(
     """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
     They are ordered by node id.
 
-    `able` are the nodes that are connected and have free disk space. `lost` are those that have
-    been absent for too long.
+    `able` are the nodes that are connected and have free disk space. Any other node is returned
+    with ``accepts=False`` or left out, so that it gets no new replicas.
 
-    A leaving, draining or lost member should end up with no replicas. A member that is briefly
-    absent or has a full disk keeps its replicas but gets no new ones, so a restart moves no data.
-    If too few nodes would remain, all nodes keep their replicas.
+    `lost` are the nodes that have been absent for too long. Lost, leaving and draining nodes are
+    left out, unless fewer than `replicas` nodes would remain.
     """
     holders = {identity for group in _partitions(roster) for identity in _voters(group)}
     staying: list[RingNode] = []
@@ -42,10 +41,13 @@ def ring_nodes(
             identity, member.ring_number, member.zone, member.weight or 1, accepts=accepts
         )
         ends = member.leaving_since or member.draining or identity in lost
+        # A member that is briefly absent or has a full disk stays on the ring if it has replicas.
+        # It keeps those replicas, so a restart moves no data.
         if ends or (not accepts and identity not in holders):
             going.append(node)
         else:
             staying.append(node)
+    # If too few nodes would remain, all nodes keep their replicas.
     if len(staying) < replicas:
         staying += [
             RingNode(node.identity, node.number, node.zone, node.weight, accepts=False)
