@@ -147,7 +147,7 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
             f"the state of group {lost[0]} is lost on this node, so the cluster cannot be "
             "recovered from it: choose another surviving node, or restore a backup"
         )
-    held = {g: replica for g, replica in sorted(check.replicas.items()) if _holds_any(replica)}
+    held = {g: replica for g, replica in sorted(check.replicas.items()) if _has_joined(replica)}
     if CATALOG_GROUP not in held:
         raise ToolError(
             "this node has no copy of the cluster's membership data, so the cluster cannot be "
@@ -185,7 +185,7 @@ def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorSt
     return SurvivorState(survivor, others, level, held, recreated, torn, revision)
 
 
-def _holds_any(replica: RecoveredReplica) -> bool:
+def _has_joined(replica: RecoveredReplica) -> bool:
     """Return whether `replica` has joined its Raft group. A replica has joined if it is a voter, or
     if it has ever received data from the group.
     """
