@@ -116,8 +116,8 @@ class MembershipManager:
         """Check whether this node's Raft groups have their desired members, and propose membership
         changes where needed. Return the replicas that were checked.
 
-        All groups are checked periodically. A group that is new or is changing its members is
-        checked on every tick.
+        All groups are checked every few ticks. In between, only new groups and groups with an
+        unfinished membership change are checked.
         """
         self._ticks += 1
         is_for_all = self._ticks >= self._next_check_at()
