@@ -139,7 +139,9 @@ def open_state(
         if noted:
             directory = str(config.data / STATE_DIRECTORY)
             raise EngineDamage(
-                "use", directory, f"the database was found damaged in an earlier run: {noted}"
+                "use",
+                directory,
+                f"this RocksDB database was found damaged in an earlier run: {noted}",
             )
         return _open(config, recovered)
     except StorageError as damage:

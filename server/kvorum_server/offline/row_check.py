@@ -245,9 +245,10 @@ class RowCheck:
         create, mod, number, lease, _, _ = VERSION.unpack_from(self._complete(rest, version))
         if not 0 < create <= mod <= meta.revision or number < 1:
             raise InvalidRow(
-                f"the stored key has inconsistent revisions: create revision {create}, mod "
-                f"revision {mod} and version {number}, in a group whose current revision is "
-                f"{meta.revision}"
+                f"the database is corrupt: key {unescape(rest)!r} has create revision {create}, "
+                f"mod revision {mod} and version {number}, in a group whose current revision is "
+                f"{meta.revision}; expected 0 < create revision <= mod revision <= current "
+                "revision, and version >= 1"
             )
         if lease and self._engine.get(self._lease_key_prefix + LEASE_ID.pack(lease) + rest) is None:
             raise InvalidRow(
@@ -323,7 +324,8 @@ class RowCheck:
                     )
             case kind:
                 raise InvalidRow(
-                    f"the record of a past version of a key has the unknown type code {kind}"
+                    f"the database is corrupt: the record of key {unescape(escaped)!r} at revision "
+                    f"{revision} has the unknown type code {kind}"
                 )
 
     def _event_of_pointer(self, rest: bytes, row: bytes) -> None:
@@ -336,9 +338,9 @@ class RowCheck:
         found = self._event_at(revision, chunk, offset)
         if found is None or found[0] != escaped or mod_revision(found[1]) != revision:
             raise InvalidRow(
-                "the database is corrupt: the value that this row's key had at revision "
-                f"{revision} cannot be read, because the change event that stores it is missing or "
-                "belongs to another key or revision"
+                f"the database is corrupt: the value that a key had at revision {revision} cannot "
+                "be read, because the change event that stores the value is missing or belongs to "
+                "another key or revision"
             )
 
     def _check_superseding(self, escaped: bytes, superseding: int) -> None:
@@ -353,8 +355,9 @@ class RowCheck:
             return
         if self._engine.get(history + REVISION.pack(superseding)) is None:
             raise InvalidRow(
-                f"a past version of a key is marked as replaced at revision {superseding}, but no "
-                "version or deletion of the key is stored for that revision"
+                f"the database is corrupt: the history of key {unescape(escaped)!r} refers to a "
+                f"write or deletion at revision {superseding}, but that change is missing from "
+                "storage"
             )
 
     def _event(self, rest: bytes, row: bytes) -> None:
@@ -371,9 +374,10 @@ class RowCheck:
             revision = mod_revision(version)
             if not previous < revision <= last_revision:
                 raise InvalidRow(
-                    f"a stored change event has revision {revision}, but it must be above the "
-                    f"key's previous revision ({previous}) and at most the last revision of its "
-                    f"batch ({last_revision})"
+                    f"the database is corrupt: a change event of key {key!r} has revision "
+                    f"{revision}, but its revision must be greater than {previous} (the key's "
+                    f"previous revision) and at most {last_revision} (the last revision of the log "
+                    "entry that wrote the event)"
                 )
             _, _, number, _, own_chunk, own_offset = VERSION.unpack_from(version)
             if (own_chunk, own_offset) != (chunk, offset):
@@ -423,9 +427,9 @@ class RowCheck:
             )
         if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
             raise InvalidRow(
-                f"client session {identity} is newer than the replica that stores it: the session "
-                f"was last used at log entry {index} (time {stamp} ms), but the replica has "
-                f"applied only up to entry {meta.index} (time {meta.stamp} ms)"
+                f"the database is corrupt: client session {identity} is recorded as last used at "
+                f"log entry {index} (time {stamp} ms), but the replica has applied only up to "
+                f"entry {meta.index} (time {meta.stamp} ms)"
             )
 
     def _lease(self, rest: bytes, row: bytes) -> None:
@@ -447,8 +451,8 @@ class RowCheck:
         (lease,), escaped = LEASE_ID.unpack_from(rest), rest[LEASE_ID.size :]
         if row or self._engine.get(self._lease_prefix + LEASE_ID.pack(lease)) is None:
             raise InvalidRow(
-                f"the stored record that attaches a key to lease {lease} is malformed, or the "
-                "lease does not exist"
+                f"the database is corrupt: the record that attaches a key to lease {lease} is "
+                "malformed, or the lease itself is missing from storage"
             )
         current = self._engine.get(self._current_prefix + escaped)
         if current is None or VERSION.unpack_from(current)[3] != lease:
@@ -506,9 +510,9 @@ class RowCheck:
         # The length of a period is an option that `verify` does not know. It is at least 1 ms.
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                "the database is corrupt: the cached result of a client request is stored under "
-                f"time period {period}, which is in the future; the last applied log entry has the "
-                f"timestamp {self._meta_row().stamp} ms"
+                "the database is corrupt: the cached result of a client request is dated at least "
+                f"{period} ms, which is later than the timestamp of the last applied log entry "
+                f"({self._meta_row().stamp} ms)"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 
