@@ -190,8 +190,8 @@ class StateMachine(Protocol):
         ...
 
     def status(self) -> MachineStatus:
-        """Return the state machine's metrics, such as its applied index and revision. This must be
-        cheap, because it is called for every reply frame.
+        """Return the state machine's metrics, such as its applied index and revision. This method
+        must be fast, because it is called whenever the server replies to a client.
         """
         ...
 

@@ -39,10 +39,11 @@ class EntryKind(enum.IntEnum):
 
 @dataclass(slots=True, unsafe_hash=True)
 class Entry:
-    """A log entry. A COMMANDS entry contains a batch of client commands for one group.
+    """A Raft log entry. A COMMANDS entry contains a batch of client commands for one group.
 
-    ``stamp`` is the log time in milliseconds and never decreases along the log. ``level`` is the
-    feature level at which the payload must be applied.
+    ``stamp`` is the entry's timestamp in milliseconds, and never decreases along the log. ``level``
+    is the version of the command semantics (the *feature level*) that every replica must use to
+    apply the payload.
     """
 
     index: Final[int]
@@ -277,8 +278,11 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """The response to a VoteRequest. It includes the voter's last log position only if the group
-    runs Multi-Paxos instead of Raft.
+    """The response to a VoteRequest.
+
+    ``last_index`` and ``last_term`` identify the voter's last log entry. They are set only with
+    Multi-Paxos, the optional alternative to Raft. There, the winner of an election uses them to
+    find the voter from which to fetch missing entries.
     """
 
     term: int
@@ -542,11 +546,8 @@ class SnapshotWanted:
 
 @dataclass(frozen=True, slots=True)
 class GroupCall:
-    """A message in which a node sends a command of its own, not a client's, to the leader of a Raft
-    group. The command is encoded as a CommandBatch.
-
-    It is addressed to a node, so its envelope has no replica ids. See
-    ``multigroup/group_requests.py``.
+    """A message in which a node sends a command of its own, not a client's, to the node that leads
+    a Raft group. The command is encoded as a CommandBatch. See ``multigroup/group_requests.py``.
     """
 
     number: int

@@ -189,9 +189,10 @@ class _Layout:
         return shares
 
     def _fits(self, group: GroupId, node: RingNode, instead_of: NodeId = 0) -> bool:
-        """Return whether `node` may get a replica of `group`. It may not if it already has one, or
-        if its zone already has the maximum number. A replica on the node `instead_of` is not
-        counted.
+        """Return whether `node` may get a replica of the Raft group `group`.
+
+        A node may hold only one replica of a group, and the number of a group's replicas per zone
+        is limited. To check a move, pass the node that gives up its replica as `instead_of`.
         """
         held = self.held[group]
         if node.identity in held:
@@ -258,13 +259,16 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """Return, for each node, the number of groups that prefer it as leader minus its target
-        number of such groups. The targets are proportional to the nodes' weights.
+        """Return, for each node, how many more Raft groups it is assigned to lead than its fair
+        share.
+
+        For example, the result is 2 for a node that is assigned to lead 5 groups if its share is 3.
         """
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():
             for leader in held[:1]:
                 led[leader] += 1
+        # The shares are proportional to the configured weights of the nodes.
         total = sum(led[node.identity] for node in self._accepting)
         shares = divide_by_weight(
             total,
@@ -276,11 +280,10 @@ class _Layout:
     def movable_leadership(
         self, source: NodeId, target: NodeId, excluded: Collection[GroupId]
     ) -> GroupId | None:
-        """Return a Raft group that prefers the node `source` as its leader and also has a replica
-        on the node `target`, so that `target` could lead instead. Return None if there is none.
+        """Return a Raft group whose leadership could move from the node `source` to the node
+        `target`, or None if there is none. Groups in `excluded` are skipped.
 
-        Groups in `excluded` are skipped. Of the others, the one nearest to `target` on the ring
-        wins.
+        A group qualifies if `source` is assigned to lead it and `target` holds one of its replicas.
         """
         node = self._nodes[target]
         options = [
@@ -288,6 +291,8 @@ class _Layout:
             for group in self._groups[target]
             if group not in excluded and self.held[group][0] == source
         ]
+        # Groups and nodes both have positions on the consistent hashing ring. Choose the group
+        # whose position is nearest to `target`.
         return min(options, key=lambda group: (self._distance(group, node), group), default=None)
 
     def lead(self, group: GroupId, _: NodeId, target: NodeId) -> None:

@@ -40,19 +40,17 @@ VOTERS_MAX = 7
 
 @dataclass(slots=True)
 class Roster:
-    """The cluster's member list and replica assignments. A method that cannot make its change
-    raises CatalogRejection.
+    """The cluster's member list and replica assignments. An assigned replica is called a *seat*. A
+    method that cannot make its change raises CatalogRejection.
 
-    A node passes through these states, with one command per step:
+    A node passes through these states:
 
     - **expected**: An operator has allowed a node of this name to join (``add``, ``replace``).
-    - **member**: The node has connected with its node id (``join``). It is assigned a replica (a
-      *seat*) in every Raft group. A replacement node gets seats only in the groups of the old node.
-    - **leaving**: An operator has removed or replaced the node. It first loses its seats in the
-      partitions, whose leaders change their membership (see ``reconcile.py``) and report the
-      result. It loses its seat in the catalog (the metadata group) last, so that it has the
-      cluster's metadata for as long as it has data.
-    - **removed**: No group includes the node. Its node id can never rejoin.
+    - **member**: The node has connected with its node id (``join``) and can be assigned replicas.
+    - **leaving**: An operator has removed or replaced the node. Its data replicas are removed first
+      (see ``reconcile.py``). Its replica of the cluster's metadata is removed last, because the
+      node needs the metadata for as long as it has data.
+    - **removed**: No Raft group includes the node. Its node id can never rejoin.
     """
 
     members: dict[NodeId, MemberInfo] = field(default_factory=dict)

@@ -234,11 +234,11 @@ def _mark_yielding(submissions: list[Submission], positions: list[int]) -> bytes
 
 
 def _reject_prepares(submissions: list[Submission], positions: list[int]) -> dict[int, bytes]:
-    """Return LOCKED errors for Prepare commands (phase one of a two-phase commit) that conflict
-    with an earlier request.
+    """Return a LOCKED error for each Prepare command (phase one of a two-phase commit) at the given
+    `positions` in `submissions`. The result maps each such position to the encoded error.
 
-    `positions` holds the indexes of all conflicting commands in `submissions`. The result maps the
-    index of each Prepare among them to an encoded error.
+    The caller passes the positions of the commands that need keys for which another request is
+    already waiting.
     """
     # This is the fallback for feature levels below RESERVATION_LEVEL, which ignore the `must_yield`
     # flag. At those levels, only Prepare commands give way to earlier requests.

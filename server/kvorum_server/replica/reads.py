@@ -77,14 +77,12 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_ready(self) -> bool:
-        """Whether a connection that is not paused has a queued item, so that ``take`` can be
-        called.
-        """
+        """Whether ``take`` has an item to return. Items of paused connections do not count."""
         return bool(self._ready)
 
     @property
     def is_in_use(self) -> bool:
-        """Whether any client connection has a queue here that is non-empty or paused."""
+        """Whether at least one client connection has queued requests or is paused."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:
@@ -393,10 +391,10 @@ class ReadQueue:
     # --- Connections ---
 
     def pause(self, connection: int) -> None:
-        """Stop running the queries of a slow client that has too many queued replies.
-
-        Queries use less memory than their results, so they wait here until the client catches up.
+        """Stop running the queries of a slow client that has too many unsent replies. The queries
+        stay queued until the client's connection is resumed.
         """
+        # A queued query uses less memory than its result would.
         self._points.pause(connection)
         self._ranges.pause(connection)
 

@@ -202,10 +202,10 @@ class Replica(ReplicaBase):
     # --- The turn ---
 
     def is_done(self, outbox: Outbox) -> bool:
-        """Return whether this replica has no work left.
+        """Return whether this replica has finished handling its incoming Raft messages and
+        requests, so that the caller does not need to call ``drain``.
 
-        As a side effect, this method may move outgoing Raft messages to `outbox`. Those messages
-        then do not count as remaining work.
+        As a side effect, this method may move outgoing Raft messages to `outbox`.
         """
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
@@ -423,12 +423,13 @@ class Replica(ReplicaBase):
     def install(
         self, space: int, machine: StateMachine, meta: SnapshotMeta, *, keeps_log: bool
     ) -> None:
-        """Replace this replica's data with a received snapshot that the consensus algorithm has
-        accepted.
+        """Switch this replica to the data of a snapshot that it has received from the leader.
 
-        The rows are durable under the new key prefix `space`. One write-ahead log record makes the
-        switch, and the old rows are deleted once that record is durable.
+        The caller must already have stored the snapshot's data durably under the key prefix
+        `space`. The caller must also record the switch in the write-ahead log, and may delete the
+        old data once that record is durable.
         """
+        # The consensus algorithm has already accepted this snapshot.
         self.state_check.reset()
         self.space = space
         self.machine = machine

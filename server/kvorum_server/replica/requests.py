@@ -219,8 +219,9 @@ class Requests:
         The command is appended to the Raft log immediately if `is_urgent` is true, and otherwise at
         the next timer tick. While the log is full, the command stays queued.
 
-        `deferred` is a key for detecting duplicates. Do nothing if a command with the same key is
-        already queued, or if `in_flight_max` commands of the same type are queued or in flight.
+        `deferred` is a name that the caller chooses for the command. Do nothing if a command with
+        that name is already queued, or if `in_flight_max` commands of the same type are queued or
+        in flight.
         """
         admitted = _own_command(submission)
         if deferred not in self.follow_ups and self._own[admitted.ids[0]] < in_flight_max:
@@ -488,12 +489,12 @@ def _only_finishes(admitted: Admitted) -> bool:
 
 
 def _own_command(submission: Submission) -> Admitted:
-    """Wrap a command that this node generated in a one-command batch, without validating it. The
-    command can then share a log entry with client commands.
-    """
+    """Wrap a command that this node generated in a one-command batch, without validating it."""
     # The command has no client and therefore no request id. Use the protobuf field number of the
     # command's type instead, so that commands in flight can be counted by type.
     kind = Submission.DESCRIPTOR.fields_by_name[submission.WhichOneof("command") or ""].number
+    # Client commands arrive in the same format, and several batches can be merged into one log
+    # entry.
     encoded = CommandBatch(submissions=[submission]).SerializeToString()
     return Admitted([submission], [kind], encoded)
 

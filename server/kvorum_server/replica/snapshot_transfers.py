@@ -419,19 +419,20 @@ class SnapshotTransfers:
     # --- Time ---
 
     def tick(self, outbox: Outbox) -> None:
-        """End completed and stalled snapshot transfers. Request a snapshot if this replica needs
-        one.
+        """Advance the timers of this replica's snapshot transfers, and end the transfers that have
+        completed or timed out.
 
-        A transfer is complete when the follower acknowledges its index. After
-        ``snapshot_timeout_ticks`` without progress, the follower is probed again and gets a new
-        snapshot if necessary.
+        If this replica has lost its data, also request a snapshot from the leader periodically.
         """
         if self._replica.consensus.rebuilding:
             self._request_snapshot(outbox)
         if self._senders:
             self._refill_budget()
+            # A transfer is complete when the follower acknowledges the snapshot's last log index.
             self._end_arrived()
             for target, sender in list(self._senders.items()):
+                # After `snapshot_timeout_ticks` without progress, the leader probes the follower
+                # again and sends a new snapshot if necessary.
                 if not sender.tick():
                     self._give_up(target)
         if self._tail is not None:

@@ -252,16 +252,16 @@ class StateCheck:
             replica.send(leader, own, outbox)
 
     def is_damaged(self, source: ReplicaId, message: StateDamage) -> bool:
-        """Return whether this replica's data is corrupt, which means that its hash differs from the
-        hash that most replicas computed. The leader reports the majority's hash in `message`.
+        """Return whether `message` from the leader shows that this replica's data is corrupt.
 
-        The message is checked against the replica's own hash at that index, so a late or duplicate
-        message is harmless.
+        The message contains a log index and the hash of the data that most replicas had at that
+        index. This replica is corrupt if it computed a different hash at the same index.
         """
         consensus = self._replica.consensus
         if message.term != consensus.term or consensus.leader != source:
             return False
         own = self._own
+        # Comparing the indexes makes a late or duplicate message harmless.
         return own is not None and own.index == message.index and own.hash != message.hash
 
     def reset(self) -> None:

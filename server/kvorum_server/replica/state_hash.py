@@ -34,10 +34,9 @@ def row_hash(key: bytes, value: bytes) -> int:
 
 def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bool]]:
     """Yield a replica's storage rows as (key, value, is_shared). `is_shared` is false for a row
-    that may differ between replicas, such as compacted history. Such a row is not hashed, but
-    reading it counts toward the caller's work limit.
+    that may differ between healthy replicas, such as compacted history.
 
-    Raises NewerFormat or DamagedRows if the meta row cannot be read.
+    Raise NewerFormat or DamagedRows if the replica's stored metadata cannot be decoded.
     """
     meta_key = MetaRow.key(space)
     meta_row = view.get(meta_key)
@@ -48,28 +47,28 @@ def _marked_rows(view: RowSource, space: int) -> Iterator[tuple[bytes, bytes, bo
             # Event rows are ordered by revision, so the compacted ones can be skipped.
             start += EVENT_KEY.pack(compacted + 1, 0)
         for key, value in view.scan(start, end):
-            # An old version that is still readable is skipped too, because each replica moves it
-            # from its event row to its history row at a different time. Rows above the compacted
-            # revision are never deleted or moved.
+            # An old version may still be readable: a value written at revision 5 and overwritten at
+            # 20 survives a compaction at 10. Such a version is not hashed either, because each
+            # replica moves it from its event row to its history row at a different time. Rows above
+            # the compacted revision are never deleted or moved.
             is_old = (
                 table is Table.HISTORY
                 and REVISION.unpack_from(key, len(key) - REVISION.size)[0] <= compacted
             )
+            # Rows that are not shared are not hashed. They are still yielded, so that the caller
+            # can limit how many rows it reads in one step.
             yield key, value, not is_old and key != meta_key + CLEARED
 
 
 def shared_rows(view: RowSource, space: int) -> Iterator[Row]:
     """Yield the storage rows that must be equal on all replicas that have applied the same log
-    entries.
+    entries. Keys are returned without the replica's key prefix.
 
-    Keys are returned without the replica's key prefix. Each replica deletes compacted history at
-    its own pace (see ``kv/compaction.py``), so these rows may differ and are omitted:
+    Each replica deletes compacted history at its own pace (see ``kv/compaction.py``), so these rows
+    may differ and are omitted:
 
     - Past key versions and watch events at or below the compacted revision.
     - The row ``CLEARED``, which records how much of that history this replica has deleted.
-
-    Some omitted versions can still be read by clients. For example, if a key was written at
-    revision 5 and overwritten at 20, its first value remains readable after a compaction at 10.
     """
     for key, value, is_shared in _marked_rows(view, space):
         if is_shared:

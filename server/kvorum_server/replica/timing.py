@@ -101,8 +101,10 @@ class ServedRequests:
     def count_query(
         self, group: GroupId, query: Query, arrived_at: float, allowed_at: float, *, refused: bool
     ) -> None:
-        """Add a completed read request to the request metrics. `arrived_at` is the time at which
-        the request arrived, and `allowed_at` is the time at which its wait for execution ended.
+        """Add a completed read request to the request metrics.
+
+        `arrived_at` is the time at which the request arrived. `allowed_at` is the time at which the
+        replica was known to be up to date enough to serve the request.
         """
         operation = query.WhichOneof("query") or ""
         served = self._served(group, operation, query, (arrived_at, arrived_at, 0.0, allowed_at))

@@ -82,8 +82,8 @@ class Cursor:
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
 
-    The scan calls `present` to get the key ranges in which all keys are deleted, and skips those
-    ranges. If the call returns None, the scan skips nothing.
+    `present` is a callback that returns the key ranges that are presently known to be empty, or
+    None. The scan jumps over those ranges to save time.
     """
     # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
     # while this generator is suspended, and the engine can free only those in the cursor.

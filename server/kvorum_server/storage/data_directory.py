@@ -420,15 +420,15 @@ def _move_files(state: Path, target: Path) -> Path:
 
 
 def _place(data: Path) -> Path:
-    """Return the path of the quarantine directory to which corrupt files should be moved. The path
-    is inside the node's data directory.
-
-    That is a new quarantine directory, or the newest one if a crash left it incomplete.
+    """Return the path of the quarantine directory to which corrupt files should be moved, such as
+    ``data / "quarantine-1"``. `data` is the node's data directory.
     """
     held = quarantines(data)
     if not held:
         return data / "quarantine-1"
     newest = held[-1]
+    # The write-ahead log is moved last. If it is missing here, a crash interrupted the previous
+    # move, so continue that move into the same directory.
     if not (newest / LOG_DIRECTORY).exists():
         return newest
     return data / f"quarantine-{int(newest.name.partition('-')[2]) + 1}"

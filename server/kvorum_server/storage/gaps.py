@@ -51,10 +51,8 @@ class Gaps:
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the nearest range of deleted keys before `key`, among the ranges that
-        this object holds. A range that ends exactly at `key` also counts.
-
-        Return `start` if no range ends between `start` and `key`.
+        """Return the end of the last known range of deleted keys that ends between the keys `start`
+        and `key`, inclusive. Return `start` if there is no such range.
         """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
@@ -74,8 +72,8 @@ class Gaps:
             self._ends.clear()
 
     def put(self, key: bytes) -> None:
-        """Record that `key` was written. If it is inside a known range of deleted keys, split that
-        range, so that scans do not skip the key.
+        """Remove `key`, which was just written, from this cache of deleted key ranges. If a range
+        contains the key, split that range around the key.
         """
         if not self._starts or key < self._starts[0]:  # the common case
             return

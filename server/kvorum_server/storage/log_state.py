@@ -424,8 +424,11 @@ class LiveEntries:
         newest[group] = (lowest, last)
 
     def supersede(self, group: GroupId, first: int) -> None:
-        """Stop tracking the log entries of `group` from the index `first` on, in all segments of
-        the write-ahead log. The entries stay in the files, but are no longer needed.
+        """Mark the Raft log entries of `group` from the index `first` on as obsolete, for example
+        because a new leader has overwritten them.
+
+        No file is changed. Obsolete entries no longer prevent the deletion of their write-ahead log
+        file.
         """
         for ranges in self._segments.values():
             lowest, highest = ranges.get(group, (0, 0))
@@ -441,8 +444,11 @@ class LiveEntries:
         return list(self._segments)
 
     def ranges(self, segment: int) -> dict[GroupId, tuple[int, int]]:
-        """Return, for each group, the first and last index of its log entries in the write-ahead
-        log segment `segment`. Entries that were written again to a later segment are not included.
+        """Return, for each Raft group, the first and last index of its log entries in the
+        write-ahead log file number `segment`.
+
+        The ranges exclude obsolete entries, such as entries that a new leader has overwritten or
+        that were copied to a newer file.
         """
         return dict(self._segments[segment])
 

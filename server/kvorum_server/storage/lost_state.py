@@ -28,8 +28,11 @@ def without_states(recovered: Recovered) -> Recovered:
 
 
 def irreplaceable(replicas: Mapping[GroupId, RecoveredReplica]) -> GroupId | None:
-    """Return a group whose data could not be rebuilt if this node lost it, or None. Such a group
-    has a truncated log and no other voter to copy the data from.
+    """Return a Raft group whose state machine data could not be rebuilt if this node lost that data
+    but kept its Raft log. Return None if there is no such group.
+
+    A rebuild needs either a log that was never compacted, or another voter that can send a
+    snapshot.
     """
     for group, replica in sorted(replicas.items()):
         if not has_whole_log(replica) and not _other_voters(replica):
@@ -51,15 +54,16 @@ def start_over(replica: RecoveredReplica, space: int) -> tuple[RecoveredReplica,
     The replica's Raft log must be intact. `space` is the number of a new storage key prefix for the
     rebuilt data.
 
-    If the log was never compacted, the data is rebuilt by replaying it. Otherwise the replica needs
-    a snapshot. Its commit index is then raised to at least ``checkpoint_index``, because the lost
-    data included the entries up to there, so they are committed.
+    If the log was never compacted, the data is rebuilt by replaying the log. Otherwise the replica
+    needs a snapshot from the leader.
     """
     records: list[Record] = [StateLost(replica.group, replica.replica)]
     if has_whole_log(replica):
         records.append(StateRebuilt(replica.group, replica.replica, space, 0))
         return replace(replica, space=space, checkpoint_index=0, state_lost=False), records
     hard = replica.hard_state
+    # The replica had applied all entries up to `checkpoint_index` before it lost its data. Only
+    # committed entries are applied, so the commit index is at least that high.
     hard_state = HardState(hard.term, hard.vote, max(hard.commit, replica.checkpoint_index))
     return replace(replica, space=space, hard_state=hard_state), records
 

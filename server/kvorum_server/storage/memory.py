@@ -147,7 +147,9 @@ class MemoryEngine:
         assert self._bytes == size, "the byte count does not match the rows"
 
     def _copy_on_write(self) -> None:
-        """Copy the rows before a write if a scan or snapshot still reads the current ones."""
+        """Copy the whole in-memory table if a scan or snapshot is still reading it. Call this
+        before each write, so that those readers do not see the change.
+        """
         if self._readers:
             self._rows = self._rows.copy()
             self._keys = self._keys.copy()

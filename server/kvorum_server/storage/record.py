@@ -395,8 +395,6 @@ def decode(kind: int, group: GroupId, replica: ReplicaId, body: bytes) -> Record
     """Return the write-ahead log record that is serialized in `body`. The other arguments are the
     fields of the record's header.
 
-    This is the inverse of :func:`address` and :func:`encode`.
-
     Raise CorruptRecord if the body is invalid.
     """
     try:

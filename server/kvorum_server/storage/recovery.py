@@ -149,19 +149,19 @@ class FoundLog:
 class LogReader:
     """Reads all segment files of the write-ahead log and detects corruption, without changing them.
 
-    The reader replays the records into ``state``, oldest first. It stops at the first missing or
-    invalid write, and stores that position in ``end``.
+    The log is a sequence of *writes*. Each write holds a batch of records, and the position up to
+    which the log had been synced to disk. After reading, these attributes hold the results:
 
-    Every write states how far the log had been synced to disk. The reader keeps the highest such
-    position in ``claim``, and also searches the data after ``end`` for it. There are two outcomes:
+    - ``state`` is the result of replaying the records, up to the first missing or invalid write.
+    - ``end`` is the position at which the replay stopped.
+    - ``claim`` is the highest synced position stored in any write, including writes after ``end``.
 
-    - If ``claim <= end``, any data after ``end`` is an unacknowledged write that a crash
-      interrupted. The caller can truncate that data.
-    - If ``claim > end``, or a segment file is missing, synced data is lost, and the reader raises
-      WalDamage. The node may have lost a vote or an entry, so it must rejoin as an empty node.
+    If ``claim <= end``, any data after ``end`` was never acknowledged, and the caller can truncate
+    it. If ``claim > end``, or a segment file is missing, synced data is lost and the reader raises
+    WalDamage. The node may then have lost a vote or an entry, so it must rejoin as an empty node.
 
-    The callback ``on_record`` receives a file name, the offset of a write, and a record of that
-    write. It is called just before each record is replayed.
+    The callback ``on_record(file_name, write_offset, record)`` is called just before each record is
+    replayed.
     """
 
     state: LogState = field(default_factory=lambda: LogState(0, 0))
@@ -178,8 +178,8 @@ class LogReader:
         """Read all segment files of the write-ahead log without changing them. Return the open
         files, oldest first.
 
-        `advanced` receives the number of segments read and the total. On WalDamage, NewerFormat or
-        OSError, all files are closed.
+        The progress callback ``advanced(files_read, files_total)`` is called after each file. If
+        reading fails, close all files and raise WalDamage, NewerFormat or OSError.
         """
         numbers = [number for number in map(segment_number, disk.names()) if number is not None]
         files: list[SegmentFile] = []
@@ -232,7 +232,8 @@ class LogReader:
         """Check that the write-ahead log segment `number` starts exactly where the previous one
         ends. `first` is the first write in the segment, or None if that write is unreadable.
 
-        Return None if it does, or the (file, offset, reason) at which the intact part ends.
+        Return None if the check passes. Otherwise return the (file, offset, reason) of the point at
+        which the log stops being valid.
         """
         name = segment_name(number)
         if self.end == _NOWHERE:

@@ -255,15 +255,17 @@ class RocksEngine:
         """Return how many of the disk's `free_bytes` are available for new data, after reserving
         space for RocksDB's compactions. Also adjust the compaction settings to the free space.
 
-        RocksDB fails permanently if a flush or compaction runs out of space. If the largest
-        possible compaction does not fit, compactions are disabled and memtables grow instead of
-        being flushed. If less than twice ``disk_reserve_bytes`` is available, compactions start
-        earlier, so that deletions free space promptly.
+        The reserve is necessary because RocksDB fails permanently if a flush or compaction runs out
+        of space.
         """
         left = free_bytes - self._manual_compaction.reserved_bytes
         if free_bytes < PLENTY_BYTES:
             left -= max(0, self._compaction_bytes() - self._output_bytes())
+        # If the largest possible compaction does not fit, disable compactions, and let memtables
+        # grow instead of flushing them.
         is_out_of_space = left <= 0
+        # If compactions still fit but space is low, start them earlier, so that deletions free
+        # space promptly.
         is_low_on_space = left < 2 * self._reserve_bytes
         if (is_out_of_space, is_low_on_space) != (self._is_out_of_space, self._is_low_on_space):
             self._is_out_of_space, self._is_low_on_space = is_out_of_space, is_low_on_space
@@ -444,9 +446,9 @@ class RocksSnapshot:
 def _failure(action: str, directory: str, error: Exception) -> Exception:
     """Return the exception to raise in place of `error`: an EngineDamage if `error` came from
     RocksDB, otherwise `error` unchanged.
-
-    The binding raises RocksDB errors as plain ``Exception``. A subclass indicates a bug.
     """
+    # RocksDB's Python binding raises database errors as plain `Exception`. Any other type, such as
+    # TypeError, indicates a programming error and not a damaged database.
     if type(error) is not Exception:
         return error
     return EngineDamage(action, directory, str(error))

@@ -474,14 +474,11 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return (groups, segments) for a cleanup of the write-ahead log, which copies old entries
-        to the end of the log so that the oldest segment file can be deleted.
+        """Find the Raft groups whose entries prevent the deletion of the oldest write-ahead log
+        file. Return these groups and all files that hold their uncompacted entries.
 
-        The groups are the Raft groups that still need entries from the oldest segment. The segments
-        are all files that hold entries that these groups need.
-
-        Both are empty if there is nothing to copy, or if these files are too large a part of the
-        log for the copy to be worthwhile.
+        The caller copies all of those entries to the end of the log. Return no groups and no files
+        if that copy is unnecessary or too expensive.
         """
         if len(self._segments) == 1:
             return frozenset(), []

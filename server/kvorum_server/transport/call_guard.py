@@ -127,11 +127,11 @@ class CallGuard:
         self._write_audit = write_audit
 
     def accounts_version(self) -> object:
-        """Return a value that changes whenever a user's permissions or token may have become
-        invalid.
+        """Return a version value for caches of authorization decisions. A cache must be cleared
+        when the value changes.
 
-        The value also changes once per second of the cluster's clock, because tokens expire over
-        time.
+        The value changes when users or roles are modified. It also changes about once per second,
+        because tokens expire over time.
         """
         access = self._access
         return access.version, access.log_time // 1000

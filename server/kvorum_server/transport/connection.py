@@ -87,9 +87,10 @@ class Connection:
         return reason
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return a ``RemoteCaller`` that describes the client of this connection: its address, its
-        TLS certificate names and the authentication token `token`. Pass the token that the client
-        sent with its request, or an empty string.
+        """Return the identity of the client for authorizing one call on this connection: its
+        address, its TLS certificate names and `token`.
+
+        `token` is the authentication token that the client sent with the call, or an empty string.
         """
         return dataclasses.replace(self.caller, token=token) if token else self.caller
 
@@ -119,16 +120,16 @@ class Connection:
         """Record that the server has accepted a call of `method` on this connection, and cancel the
         timeout for the first request. Idempotent.
 
-        If `method` requires authentication, also protect the connection from being closed to make
-        space for new ones. When file descriptors are scarce, only connections from other nodes get
-        this protection.
+        If `method` requires authentication, also try to mark the connection as authenticated. The
+        server never closes a marked connection to make space for a new one.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)
         required = requirement_of(method)
         if required is NoLogin.PUBLIC or self._is_settled:
             return
-        # If file descriptors are scarce, further clients are served but remain evictable.
+        # Connections from other nodes are always marked. Client connections are marked only up to a
+        # quota of file descriptors. Further clients are served, but may be closed to make space.
         if required is NoLogin.NODE_CERTIFICATE or self._unauthenticated.may_settle(self._entry):
             self._settle()
 

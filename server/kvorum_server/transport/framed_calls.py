@@ -51,8 +51,9 @@ class FramedCall:
         self._stream.post(frame)
 
     def _answer(self) -> None:
-        """Run the callback that tells the connection that this call has been accepted. The
-        callback runs at most once.
+        """Notify the connection that the server has accepted this call, so that the connection
+        cancels its timeout for the first request. Do nothing if the connection was already
+        notified.
         """
         if self._answered is not None:
             answered, self._answered = self._answered, None

@@ -128,8 +128,10 @@ class ProtocolDetector(asyncio.Protocol):
 
     def _can_dispatch(self, opening: Opening) -> bool:
         """Return whether enough bytes have arrived to start or reject a call. `opening` is the
-        first line that the client sent, which names the method. A call can start only when its
-        first frame is complete.
+        client's parsed first line, which names the method.
+
+        Starting a call requires the complete first frame. A call can be rejected before then if its
+        method is unknown, it fails the TLS check, or its frame header announces too large a size.
         """
         first = self._first
         if not self._routes.has(opening.method) or self._connection.check_tls(opening.method):

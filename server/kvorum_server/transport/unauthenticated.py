@@ -19,8 +19,10 @@ UNAUTHENTICATED_BYTES_MAX = 64 << 20
 
 @dataclass(slots=True, eq=False)
 class UnauthenticatedConnection:
-    """The memory and file descriptors that one incoming connection uses. They count against the
-    limits for unauthenticated connections.
+    """A record of the memory and file descriptors that one incoming connection uses.
+
+    The record is kept until the connection closes. After the client has authenticated, only the
+    file descriptors are counted.
     """
 
     network: str
@@ -33,12 +35,12 @@ class UnauthenticatedConnection:
 
 
 class UnauthenticatedConnections:
-    """Limits the number, memory and file descriptors of incoming connections. :meth:`enter` and
-    :meth:`buffer` return the unauthenticated connections that must be closed to stay within the
-    limits.
+    """Limits the number and memory use of unauthenticated connections, and the file descriptors of
+    all incoming connections.
 
-    An evicted connection is no longer tracked, and the caller must close it. Evictions are counted
-    in ``rejections``.
+    When a limit is exceeded, :meth:`enter` and :meth:`buffer` return the unauthenticated
+    connections that the caller must close. This object stops tracking the returned connections, and
+    counts them in ``rejections``.
     """
 
     def __init__(

@@ -94,14 +94,14 @@ class RequestBudget:
 
 
 class ReplyBudget:
-    """Limits the memory that a node uses for responses that it has not yet sent to its clients.
+    """Limits the memory that a node uses for HTTP/2 responses that it has not yet sent to clients.
 
-    ``limit`` is the number of unsent bytes that all HTTP/2 connections together may hold. At that
-    limit, large responses and stream messages are delayed, and other responses are still queued.
-    Above twice the limit, the server closes the HTTP/2 connection that has the most unsent bytes.
+    ``limit`` applies to the unsent bytes of all HTTP/2 connections together:
 
-    HTTP/2 shares this memory with kvorum's own TCP protocol. The more unsent bytes that protocol
-    holds, the lower ``limit`` is.
+    - At the limit, large responses and stream messages must wait until memory is freed.
+    - Above twice the limit, the server closes the connection that has the most unsent bytes.
+
+    ``limit`` starts at half of `bytes_max`, and :meth:`set_frame_bytes` recomputes it.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:
@@ -129,8 +129,9 @@ class ReplyBudget:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the responses that are not yet sent to clients use more than twice their memory
-        limit. If so, the server must close the HTTP/2 connection that has the most unsent bytes.
+        """Whether the unsent responses of all HTTP/2 connections together exceed the hard memory
+        limit, which is ``2 * limit``. If so, the server must close the connection that has the most
+        unsent bytes.
         """
         return self.unsent_bytes > 2 * self.limit
 
@@ -138,10 +139,11 @@ class ReplyBudget:
         """Return whether the node has enough memory to queue a reply of more than 16 KiB on a
         connection that already has `connection_bytes` unsent bytes.
 
-        A connection with few unsent bytes may exceed the node's memory limit by a quarter, so that
-        slow clients do not delay fast ones. This exception does not apply if `is_penalized` is
-        true, which means that the client recently failed to read its replies.
+        `is_penalized` is true if the client recently failed to read its replies. Such a client gets
+        a stricter limit.
         """
+        # Slow clients must not delay fast ones. A client that keeps up with its replies may
+        # therefore queue another one until the node's total reaches 125% of the limit.
         is_entitled = connection_bytes <= SMALL_REPLY_BYTES and not is_penalized
         reserve = self.limit // 4 if is_entitled else 0
         return self.unsent_bytes < self.limit + reserve

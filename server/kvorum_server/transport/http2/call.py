@@ -228,11 +228,11 @@ class Call:
     def account(self) -> None:
         """Recompute how much memory this call's request uses, and update the node's total for all
         requests. If the total exceeds its limit, this call may be aborted with an overload error.
-
-        Once a service has received a request, the service's own limits apply instead.
         """
         size = 0
         if not self.is_over:
+            # A message that was passed to the call's handler counts here only if the handler adds
+            # it with `pin`. Otherwise the handler's own limits apply.
             size = self.pinned_bytes + (0 if self.has_request else CALL_BYTES)
             size += 0 if self._buffer is None else len(self._buffer)
         context, held = self._context, self._held_bytes
@@ -399,7 +399,9 @@ class Call:
 
     def _end(self, queued_bytes: int) -> None:
         """Mark the call as finished, detach its handler and release the memory of its request.
-        `queued_bytes` is the size of the final response data, which now counts as unsent.
+
+        `queued_bytes` is the size of the final response data that the caller has just queued for
+        sending. It is added to the connection's count of unsent bytes.
         """
         context = self._context
         self.is_over, self.handler, self._buffer = True, None, None

@@ -252,14 +252,15 @@ class Http2Connection:
                 call.fail(BadRequest(Status.DEADLINE_EXCEEDED, message, "DEADLINE_EXCEEDED"))
 
     def _end_stalled_calls(self) -> None:
-        """Free memory if the node has reached its limit on unsent replies.
+        """Reset the calls whose client has stopped reading, if the node has reached its memory
+        limit for unsent replies. Close the whole connection if it has stalled too.
 
-        Reset each call on this connection whose client has stopped reading. Close the whole
-        connection if it has had unsent data, and has sent almost none of it, in several consecutive
-        checks.
+        Call this method periodically, because it measures the progress since its previous run.
         """
         outbox = self.outbox
         stalled = outbox.find_stalled(self._calls, STALL_CHECKS_MAX)
+        # The connection has stalled if it has unsent data but sends almost none of it, in several
+        # consecutive runs of this method.
         is_stuck = outbox.unsent_bytes > 0 and self._sent_bytes < PROGRESS_BYTES_MIN
         self._stuck_checks, self._sent_bytes = self._stuck_checks + 1 if is_stuck else 0, 0
         if self._replies.is_full:

@@ -206,8 +206,8 @@ class PlainCall(asyncio.Transport):
             self.abort()
 
     def abort(self) -> None:
-        """Reset the request's HTTP/2 stream, and report a lost connection to the
-        HTTP/1.1 server.
+        """Abort the request by resetting its HTTP/2 stream. The code that handles the request sees
+        this as a lost connection.
         """
         if not self._call.is_over:
             self._call.reset(INTERNAL_ERROR)

@@ -72,7 +72,9 @@ class Rejection:
         self.half_closed()
 
     def half_closed(self) -> None:
-        """Reject this call with its error status, now that the client has finished sending."""
+        """Send the error with which this call was rejected earlier, and end the call. This method
+        is called when the client has finished sending.
+        """
         self._call.finish(self._ending[0], self._ending[1], [(ERROR_KEY, self._code)])
 
     def writable(self) -> None:

@@ -53,10 +53,11 @@ class Tasks:
 
 
 class TaskCall:
-    """A gRPC call that is served by a coroutine, which starts at the first request message.
+    """A gRPC call that is served by a coroutine. The coroutine starts when the first request
+    message arrives, and is cancelled if the call is cancelled.
 
-    The task is cancelled when the call is. At most one message waits to be read; until then, the
-    client's flow-control window stays closed.
+    At most one request message is buffered for the coroutine. HTTP/2 flow control holds back
+    further messages until the coroutine has read that message.
     """
 
     def __init__(self, call: Call, caller: RemoteCaller, serve: Serve, tasks: Tasks) -> None:
@@ -128,7 +129,9 @@ class TaskCall:
         return not self.call.can_send(0)
 
     def can_send(self, size: int) -> bool:
-        """Return whether the call has capacity for a response message of `size` bytes."""
+        """Return whether a response message of `size` bytes can be queued now without exceeding the
+        limits on unsent data.
+        """
         return self.call.can_send(size)
 
     async def wait_for_capacity(self, size: int) -> None:
