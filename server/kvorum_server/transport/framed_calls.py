@@ -42,15 +42,15 @@ class FramedCall:
         """Send the response message `frame` to the client. Wait if the connection's write buffer is
         full.
         """
-        self._answer()
+        self._report_accepted()
         await self._stream.write(frame)
 
     def post(self, frame: bytes, /) -> None:
         """Send `frame` to the caller without waiting for space in the write buffer."""
-        self._answer()
+        self._report_accepted()
         self._stream.post(frame)
 
-    def _answer(self) -> None:
+    def _report_accepted(self) -> None:
         """Notify the connection that the server has accepted this call, so that the connection
         cancels its timeout for the first request. Do nothing if the connection was already
         notified.
