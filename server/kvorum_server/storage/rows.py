@@ -199,9 +199,8 @@ class MetaRow:
         if found == 0 or len(row) != _META.size:
             raise DamagedRows(
                 space,
-                f"the replica's metadata is corrupt: expected a storage format version from 1 to "
-                f"{ROWS_FORMAT} and {_META.size} bytes, but found version {found} and "
-                f"{len(row)} bytes",
+                f"the replica's metadata has {len(row)} bytes (expected {_META.size}) and "
+                f"format version {found} (expected 1 to {ROWS_FORMAT})",
             )
         _, index, term, stamp, revision, compacted_revision = _META.unpack(row)
         return cls(index, term, stamp, revision, compacted_revision, found)
