@@ -14,6 +14,8 @@ from dataclasses import asdict, dataclass, field
 FINDINGS_MAX = 100
 """The number of corruption findings that a report lists. Later ones are only counted."""
 
+REMEDY = 'To repair this node, see "Repair" in docs/operate/backup-and-repair.md.'
+
 
 @dataclass(frozen=True, slots=True)
 class Finding:
@@ -142,7 +144,7 @@ class DirectoryReport:
         rest = self.findings.count - len(self.findings.kept)
         if rest:
             lines.append(f"damage: and {rest} more")
-        return "\n".join([*lines, "", f"damaged: {self.findings.count} findings"])
+        return "\n".join([*lines, "", REMEDY, f"damaged: {self.findings.count} findings"])
 
 
 def _table(groups: Sequence[GroupReport]) -> list[str]:

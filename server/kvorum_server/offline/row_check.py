@@ -425,7 +425,12 @@ class RowCheck:
                 "the database is corrupt: the stored client session has an invalid length of "
                 f"{len(row)} bytes (session {identity}, with {count} cached results)"
             )
-        if index > meta.index or stamp > meta.stamp or identity >> POSITION_BITS > index:
+        if identity >> POSITION_BITS > index:
+            raise InvalidRow(
+                f"the database is corrupt: client session {identity} is recorded as last used at "
+                f"log entry {index}, before it was opened at entry {identity >> POSITION_BITS}"
+            )
+        if index > meta.index or stamp > meta.stamp:
             raise InvalidRow(
                 f"the database is corrupt: client session {identity} is recorded as last used at "
                 f"log entry {index} (time {stamp} ms), but the replica has applied only up to "

@@ -135,7 +135,7 @@ class EngineDamage(StorageError):
     """
 
     def __init__(self, action: str, directory: str, reason: str) -> None:
-        super().__init__(f"cannot {action} the state in {directory}: {reason}; the node stops")
+        super().__init__(f"cannot {action} the state in {directory}: {reason}; check the disk")
         self.directory = directory
         self.reason = reason
 

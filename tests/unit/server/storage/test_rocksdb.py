@@ -169,7 +169,7 @@ def test_get_of_corrupt_block_raises(tmp_path: Path) -> None:
     engine = damaged_engine(tmp_path)
     with pytest.raises(EngineDamage) as error:
         engine.get(key(0))
-    one_line(error, tmp_path, "the node stops")
+    one_line(error, tmp_path, "check the disk")
     assert engine.get(key(999)) is not None, "the other blocks are intact"
     engine.close()
 
