@@ -198,7 +198,7 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
 
 
 @pytest.mark.parametrize(
-    ("variable", "meant"),
+    ("variable", "suggestion"),
     [
         ("KVORUM_DATA_DIR", "KVORUM_DATA"),
         ("KVORUM_LISTEN_ADDRESS", "KVORUM_LISTEN"),
@@ -206,8 +206,8 @@ def test_variables_of_an_image_are_ignored_with_a_warning(variable: str) -> None
         ("KVORUM_CONF", "KVORUM_CONFIG"),
     ],
 )
-def test_misspelled_variable_is_rejected(variable: str, meant: str) -> None:
-    assert reason([], {variable: "x"}) == f"{variable} is not an option; did you mean {meant}?"
+def test_misspelled_variable_is_rejected(variable: str, suggestion: str) -> None:
+    assert reason([], {variable: "x"}) == f"{variable} is not an option; did you mean {suggestion}?"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

@@ -224,7 +224,7 @@ def test_malformed_token_is_rejected(guarded: Cluster, token: str) -> None:
 
 def test_modified_token_is_rejected(guarded: Cluster) -> None:
     token = make_token(guarded.accounts, Identity(1, "ann"), end=1000)
-    for place in range(len(token) - 1):  # the last character has unused bits
-        other = "A" if token[place] != "A" else "B"
+    for position in range(len(token) - 1):  # the last character has unused bits
+        other = "A" if token[position] != "A" else "B"
         with pytest.raises(InvalidToken):
-            read_token(guarded.accounts, token[:place] + other + token[place + 1 :], 1)
+            read_token(guarded.accounts, token[:position] + other + token[position + 1 :], 1)

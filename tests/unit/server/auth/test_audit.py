@@ -28,7 +28,7 @@ def audited(auditor: Auditor, submission: wire.Submission, group: int = 1) -> bo
 
 
 @pytest.mark.parametrize(
-    ("submission", "is_noted"),
+    ("submission", "is_audited"),
     [
         (put(b"money/1"), True),
         (put(b"mone"), False),
@@ -40,9 +40,9 @@ def audited(auditor: Auditor, submission: wire.Submission, group: int = 1) -> bo
     ],
 )
 def test_writes_under_audited_prefix_are_logged(
-    submission: wire.Submission, is_noted: bool
+    submission: wire.Submission, is_audited: bool
 ) -> None:
-    assert audited(Auditor([b"money/"], is_on=True), submission) is is_noted
+    assert audited(Auditor([b"money/"], is_on=True), submission) is is_audited
 
 
 def test_write_in_nested_txn_is_logged() -> None:
@@ -87,40 +87,42 @@ def writing(*keys: bytes) -> list[wire.Operation]:
     return [wire.Operation(put=wire.Put(key=key, value=b"secret")) for key in keys]
 
 
-def noted(submission: wire.Submission, result: wire.Result) -> list[dict[str, object]]:
+def audit_details(submission: wire.Submission, result: wire.Result) -> list[dict[str, object]]:
     """Return the details of the records that a command produces when money/ is audited."""
     auditor = Auditor([b"money/"], is_on=True)
     auditor.answered(7, 1, [submission], [result.SerializeToString()])
     return [act.about for act in auditor.take()]
 
 
-def ran(*results: wire.Result, succeeded: bool) -> wire.Result:
+def txn_result(*results: wire.Result, succeeded: bool) -> wire.Result:
     return wire.Result(txn=wire.TxnResult(succeeded=succeeded, results=results))
 
 
-WROTE = wire.Result(put=wire.PutResult(revision=2))
+PUT_RESULT = wire.Result(put=wire.PutResult(revision=2))
 
 
 def test_failed_cas_is_not_logged() -> None:
     cas = wire.Submission(txn=wire.Txn(success=writing(b"money/1")))
-    assert noted(cas, ran(succeeded=False)) == []
-    assert noted(cas, ran(WROTE, succeeded=True)) == [{"keys": ["money/1"]}]
+    assert audit_details(cas, txn_result(succeeded=False)) == []
+    assert audit_details(cas, txn_result(PUT_RESULT, succeeded=True)) == [{"keys": ["money/1"]}]
 
 
 def test_only_executed_branches_are_logged() -> None:
     inner = wire.Txn(success=writing(b"money/1"), failure=writing(b"money/2"))
     outer = wire.Txn(success=[wire.Operation(txn=inner)], failure=writing(b"money/3"))
     txn = wire.Submission(txn=outer)
-    assert noted(txn, ran(ran(WROTE, succeeded=False), succeeded=True)) == [{"keys": ["money/2"]}]
+    assert audit_details(
+        txn, txn_result(txn_result(PUT_RESULT, succeeded=False), succeeded=True)
+    ) == [{"keys": ["money/2"]}]
     unknown = wire.Result(error=wire.Error(code=wire.UNCERTAIN))
-    assert noted(txn, unknown) == [{"keys": ["money/1", "money/2", "money/3"]}]
+    assert audit_details(txn, unknown) == [{"keys": ["money/1", "money/2", "money/3"]}]
 
 
 def test_audited_keys_are_named_first_and_the_rest_is_counted() -> None:
     others = [f"a{number:02}" for number in range(KEYS_MAX + 1)]
     writes = writing(*(key.encode() for key in others), b"money/1")
-    result = ran(*[WROTE] * len(writes), succeeded=True)
-    assert noted(wire.Submission(txn=wire.Txn(success=writes)), result) == [
+    result = txn_result(*[PUT_RESULT] * len(writes), succeeded=True)
+    assert audit_details(wire.Submission(txn=wire.Txn(success=writes)), result) == [
         {"keys": ["money/1", *others[: KEYS_MAX - 1]], "more_keys": 2}
     ]
 
@@ -128,7 +130,7 @@ def test_audited_keys_are_named_first_and_the_rest_is_counted() -> None:
 TRANSACTION = wire.TransactionId(number=bytes(range(16)), primary=3, not_after=1700)
 
 
-def decided(outcome: wire.TransactionOutcome) -> wire.Result:
+def decide_result(outcome: wire.TransactionOutcome) -> wire.Result:
     return wire.Result(decide=wire.DecideResult(outcome=outcome))
 
 
@@ -136,31 +138,35 @@ def test_transaction_steps_are_logged_with_client_visible_id() -> None:
     part = wire.TransactionPart(writes=writing(b"money/1"))
     prepare = wire.Submission(prepare=wire.Prepare(transaction=TRANSACTION, part=part))
     about = {"transaction": text_of(TRANSACTION), "keys": ["money/1"]}
-    assert noted(prepare, wire.Result.FromString(DONE)) == [about]
+    assert audit_details(prepare, wire.Result.FromString(DONE)) == [about]
     commit = wire.Submission(decide=wire.Decide(transaction=TRANSACTION, commit=True, part=part))
-    assert noted(commit, decided(wire.COMMITTED)) == [about | {"decision": "committed"}]
+    assert audit_details(commit, decide_result(wire.COMMITTED)) == [
+        about | {"decision": "committed"}
+    ]
 
 
 def test_abort_with_participants_is_logged() -> None:
     decide = wire.Submission(decide=wire.Decide(transaction=TRANSACTION, participants=[1]))
-    assert noted(decide, decided(wire.ABORTED)) == [
+    assert audit_details(decide, decide_result(wire.ABORTED)) == [
         {"transaction": text_of(TRANSACTION), "decision": "aborted", "keys": []}
     ]
-    assert noted(decide, decided(wire.COMMITTED)) == []
+    assert audit_details(decide, decide_result(wire.COMMITTED)) == []
     alone = wire.Submission(decide=wire.Decide(transaction=TRANSACTION))
-    assert noted(alone, decided(wire.ABORTED)) == []
+    assert audit_details(alone, decide_result(wire.ABORTED)) == []
 
 
 def test_recipes_are_logged_by_name() -> None:
-    (about,) = noted(put(b"\x00queue\x00{money/q}\x00job"), WROTE)
+    (about,) = audit_details(put(b"\x00queue\x00{money/q}\x00job"), PUT_RESULT)
     assert about["recipes"] == ["queue money/q"]
     lock = wire.Txn(success=writing(b"\x00lock\x00{money/l}\x001", b"\x00lock\x00{money/l}\x002"))
-    (about,) = noted(wire.Submission(txn=lock), ran(WROTE, WROTE, succeeded=True))
+    (about,) = audit_details(
+        wire.Submission(txn=lock), txn_result(PUT_RESULT, PUT_RESULT, succeeded=True)
+    )
     assert about["recipes"] == ["lock money/l"]
 
 
 @pytest.mark.parametrize(
-    ("key", "end", "is_noted"),
+    ("key", "end", "is_audited"),
     [
         (b"\x00queue\x00{money/q}\x00", b"\x00queue\x00{money/q}\x01", True),
         (b"\x00queue\x00{other}\x00", b"\x00queue\x00{other}\x01", False),
@@ -169,10 +175,10 @@ def test_recipes_are_logged_by_name() -> None:
     ],
 )
 def test_range_that_may_contain_audited_recipe_is_logged(
-    key: bytes, end: bytes, is_noted: bool
+    key: bytes, end: bytes, is_audited: bool
 ) -> None:
     deletion = wire.Submission(delete_range=wire.DeleteRange(key=key, range_end=end))
-    assert audited(Auditor([b"money/"], is_on=True), deletion) is is_noted
+    assert audited(Auditor([b"money/"], is_on=True), deletion) is is_audited
 
 
 def test_compaction_is_logged_without_audited_prefix() -> None:

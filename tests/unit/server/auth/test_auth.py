@@ -43,7 +43,7 @@ from kvorum_server.auth.permissions import Permissions
 from kvorum_server.auth.subjects import EVERYTHING, subject_of
 from kvorum_server.state_machine import CATALOG_COMMANDS
 
-TO_THE_END = b"\x00"
+UNBOUNDED_END = b"\x00"
 
 LEASE_KEYS = {1: [b"a"], 2: [b"a", b"secret"]}
 
@@ -57,7 +57,7 @@ def permissions(read: str = "", write: str = "", *capabilities: str) -> Permissi
 
 ALL = Permissions.of(
     [
-        Role(grants=[Grant(key=b"\x01", range_end=TO_THE_END, read=True, write=True)]),
+        Role(grants=[Grant(key=b"\x01", range_end=UNBOUNDED_END, read=True, write=True)]),
         Role(capabilities=["members", "backup", "users", "status"]),
     ]
 )
@@ -103,14 +103,14 @@ def test_adjacent_grants_are_merged() -> None:
 
 
 def test_a_range_without_an_end_needs_a_grant_without_an_end() -> None:
-    open_grant = Grant(key=b"b", range_end=TO_THE_END, read=True)
+    open_grant = Grant(key=b"b", range_end=UNBOUNDED_END, read=True)
     closed = Permissions.of([Role(grants=[Grant(key=b"b", range_end=b"\xff\xff", read=True)])])
     opened = Permissions.of([Role(grants=[open_grant, Grant(key=b"c", range_end=b"d", read=True)])])
-    query = Query(range=Range(key=b"b", range_end=TO_THE_END))
+    query = Query(range=Range(key=b"b", range_end=UNBOUNDED_END))
     assert "from 'b' on" in message_of(authorize_query(closed, query, lease_keys))
     assert not authorize_query(opened, query, lease_keys)
     assert opened.may_read(b"\xff\xff\xff")
-    assert not opened.may_read(b"a", TO_THE_END)
+    assert not opened.may_read(b"a", UNBOUNDED_END)
 
 
 # --- Subjects ---
@@ -139,7 +139,7 @@ def test_recipe_is_authorized_by_its_name(name: str, subject: bytes) -> None:
     [
         (b"\x00lock\x00{a}\x00", b"\x00lock\x00{a}\x01\x00"),
         (b"\x00lock\x00{a}\x00", b"\x00lock\x00{b}\x00"),
-        (b"\x00lock\x00{a}\x00", TO_THE_END),
+        (b"\x00lock\x00{a}\x00", UNBOUNDED_END),
         (b"\x00lock\x00{a}", b""),
         (b"\x00lock\x00\x00a", b""),
         (b"\x00\x01\x00a\x00", b""),
@@ -192,7 +192,7 @@ def test_non_atomic_range_delete_in_txn_requires_read_permission() -> None:
 def test_open_ended_watch_requires_permission_for_whole_range() -> None:
     granted = permissions(read="a")
     assert not authorize_watch(granted, WatchCreate(key=b"a"))
-    assert authorize_watch(granted, WatchCreate(key=b"a", range_end=TO_THE_END))
+    assert authorize_watch(granted, WatchCreate(key=b"a", range_end=UNBOUNDED_END))
     assert authorize_watch(granted, WatchCreate(key=b"a", range_end=b"b"))
 
 
@@ -238,12 +238,12 @@ def test_members_and_maintenance_need_their_capability() -> None:
 
 # --- Every oneof field has a rule ---
 
-OF_NODES = {
+INTERNAL_COMMANDS = {
     *("confirm", "drop", "finish", "settle", "forget", "skip_revisions", "lease_expire"),
     *("join_member", "place_group", "report_group", "recover_cluster", "set_token_key"),
     "record_backup",
 }
-FOR_ALL_KNOWN = {
+OPEN_TO_ALL_USERS = {
     *("pre_commit", "recover", "prepare", "decide", "session_open", "session_close"),
     *("lease_keep_alive", "txn"),
     *("lease", "reserve", "validate"),
@@ -268,8 +268,8 @@ def test_each_command_has_permission_rule(arm: str) -> None:
     assert "is not allowed here" not in authorize(ALL), (
         "add a rule for this command to auth/permission_checks.py"
     )
-    assert bool(authorize(ALL)) == (arm in OF_NODES)
-    assert bool(authorize(NOTHING)) == (arm not in FOR_ALL_KNOWN)
+    assert bool(authorize(ALL)) == (arm in INTERNAL_COMMANDS)
+    assert bool(authorize(NOTHING)) == (arm not in OPEN_TO_ALL_USERS)
 
 
 @pytest.mark.parametrize("arm", arms(Operation, "operation"))
@@ -277,7 +277,7 @@ def test_each_txn_operation_has_permission_rule(arm: str) -> None:
     operation = Operation()
     getattr(operation, arm).SetInParent()
     assert not missing(ALL, txn(operation)), "add a rule to auth/permission_checks.py"
-    assert bool(missing(NOTHING, txn(operation))) == (arm not in FOR_ALL_KNOWN)
+    assert bool(missing(NOTHING, txn(operation))) == (arm not in OPEN_TO_ALL_USERS)
 
 
 @pytest.mark.parametrize("arm", arms(Query, "query"))
@@ -287,7 +287,7 @@ def test_each_query_has_permission_rule(arm: str) -> None:
     assert not authorize_query(ALL, query, lease_keys), (
         "add a rule for this query to auth/permission_checks.py"
     )
-    assert bool(authorize_query(NOTHING, query, lease_keys)) == (arm not in FOR_ALL_KNOWN)
+    assert bool(authorize_query(NOTHING, query, lease_keys)) == (arm not in OPEN_TO_ALL_USERS)
 
 
 def test_empty_or_misrouted_request_is_rejected() -> None:
@@ -323,7 +323,7 @@ plain_keys = st.sampled_from(PLAIN)
 all_keys = st.sampled_from([*PLAIN, *RECIPES])
 ranges = st.tuples(
     st.sampled_from([*PLAIN, *RECIPES, *BETWEEN]),
-    st.sampled_from([b"", TO_THE_END, *PLAIN, *BETWEEN]),
+    st.sampled_from([b"", UNBOUNDED_END, *PLAIN, *BETWEEN]),
 )
 
 
@@ -332,7 +332,7 @@ def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
     return {key} | {
         other
         for other in KEYS
-        if range_end and key <= other and (range_end == TO_THE_END or other < range_end)
+        if range_end and key <= other and (range_end == UNBOUNDED_END or other < range_end)
     }
 
 
@@ -359,18 +359,18 @@ class Model:
     """The explicit sets of keys that a user may read and write."""
 
     def __init__(self, grants: list[Grant]) -> None:
-        self.may: dict[str, set[bytes]] = {"read": set(), "write": set()}
+        self.allowed_keys: dict[str, set[bytes]] = {"read": set(), "write": set()}
         for grant in grants:
-            for right, allowed in self.may.items():
-                if getattr(grant, right):
+            for access, allowed in self.allowed_keys.items():
+                if getattr(grant, access):
                     allowed |= granted(grant)
 
     def allows(self, needed: set[tuple[str, bytes, bytes]]) -> bool:
-        return all(names_in(key, end) <= self.may[right] for right, key, end in needed)
+        return all(names_in(key, end) <= self.allowed_keys[access] for access, key, end in needed)
 
 
 def granted(grant: Grant) -> set[bytes]:
-    if grant.range_end and TO_THE_END != grant.range_end <= grant.key:
+    if grant.range_end and UNBOUNDED_END != grant.range_end <= grant.key:
         return set()
     return keys_in(grant.key, grant.range_end)
 
@@ -378,7 +378,7 @@ def granted(grant: Grant) -> set[bytes]:
 grants = st.builds(
     Grant,
     key=plain_keys,
-    range_end=st.sampled_from([b"", TO_THE_END, *PLAIN]),
+    range_end=st.sampled_from([b"", UNBOUNDED_END, *PLAIN]),
     read=st.booleans(),
     write=st.booleans(),
 )
@@ -470,13 +470,15 @@ def test_a_sequential_put_needs_all_keys_that_it_may_write(
     """Keys between two grant bounds are equivalent, so one key per interval is enough."""
     first, last = key + b"0" * 16, key + b"f" * 16
     bounds = {bound for one in granted for bound in (one.key, one.range_end, one.key + b"\x00")}
-    kinds = {first, last, *(bound for bound in bounds if first <= bound <= last)}
-    may = all(any(one.write and holds(one, kind) for one in granted) for kind in kinds)
+    sample_keys = {first, last, *(bound for bound in bounds if first <= bound <= last)}
+    is_allowed = all(
+        any(one.write and holds(one, sample_key) for one in granted) for sample_key in sample_keys
+    )
     put = Submission(put=Put(key=key, sequential=True))
-    assert (not missing(Permissions.of([Role(grants=granted)]), put)) == may
+    assert (not missing(Permissions.of([Role(grants=granted)]), put)) == is_allowed
 
 
 def holds(grant: Grant, key: bytes) -> bool:
     if not grant.range_end:
         return key == grant.key
-    return grant.key <= key and (grant.range_end == TO_THE_END or key < grant.range_end)
+    return grant.key <= key and (grant.range_end == UNBOUNDED_END or key < grant.range_end)

@@ -100,7 +100,9 @@ class Node:
         self.is_durable = True
         self.failures: list[BaseException] = []
         self.myself = LocalNode(name, identity, 1, 1, HASH, None)
-        self.founds: Callable[[Mapping[str, PeerHello]], Bootstrap | None] = lambda fresh: None
+        self.bootstrap_factory: Callable[[Mapping[str, PeerHello]], Bootstrap | None] = (
+            lambda fresh: None
+        )
         self._addresses = addresses
         self.config = Config(name=name, listen=addresses[name])
         self.open_tls: Callable[[], Tls | None] = lambda: open_tls(self.config, print)
@@ -170,7 +172,7 @@ class Node:
         return self.myself
 
     def create_bootstrap(self, fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-        return self.founds(fresh)
+        return self.bootstrap_factory(fresh)
 
     def contacts(self, connected: int) -> list[Contact]:
         identities = {}
@@ -283,34 +285,34 @@ async def test_cluster_is_bootstrapped_once_and_all_nodes_get_record(
 ) -> None:
     async with network(*identities, bootstrapped=False) as nodes:
         first_node = nodes[0]
-        made: list[Bootstrap] = []
+        created: list[Bootstrap] = []
 
-        def found(fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
-            if made or not {"n2", "n3"} <= set(fresh):
+        def create_once(fresh: Mapping[str, PeerHello]) -> Bootstrap | None:
+            if created or not {"n2", "n3"} <= set(fresh):
                 return None
-            made.append(bootstrap_record(*nodes))
-            return made[0]
+            created.append(bootstrap_record(*nodes))
+            return created[0]
 
-        first_node.founds = found
+        first_node.bootstrap_factory = create_once
         await until(
             lambda: all(node.myself.bootstrap is not None for node in nodes),
             "all hold the bootstrap record",
         )
-        assert all(node.myself.bootstrap == made[0] for node in nodes)
+        assert all(node.myself.bootstrap == created[0] for node in nodes)
 
 
 async def test_bootstrap_record_is_not_shared_before_it_is_durable() -> None:
     async with network(1, 2, bootstrapped=False) as (first_node, other):
-        made = bootstrap_record(first_node, other)
+        created = bootstrap_record(first_node, other)
         first_node.is_durable = False
-        first_node.founds = lambda fresh: made if "n2" in fresh else None
-        await until(lambda: first_node.saw(Bootstrapped(made)), "the cluster is bootstrapped")
+        first_node.bootstrap_factory = lambda fresh: created if "n2" in fresh else None
+        await until(lambda: first_node.saw(Bootstrapped(created)), "the cluster is bootstrapped")
         await connected(first_node, other)
         first_node.peers.send(2, [PING])
         await until(lambda: other.saw(Received(1, (PING,))), "the stream works")
-        assert not other.saw(Bootstrapped(made))
-        first_node.certify(made)
-        await until(lambda: other.saw(Bootstrapped(made)), "the durable record arrives")
+        assert not other.saw(Bootstrapped(created))
+        first_node.certify(created)
+        await until(lambda: other.saw(Bootstrapped(created)), "the durable record arrives")
 
 
 @pytest.mark.parametrize("identities", [(1, 2), (2, 1)])
@@ -331,16 +333,16 @@ async def test_members_are_found_despite_wrong_addresses(addresses: tuple[str, s
     """Two members have swapped addresses, or both are listed at the same address."""
 
     async with network(1, 2, 3) as (first, *others):
-        right = dict(first._addresses)
+        correct_addresses = dict(first._addresses)
         for node in others:
             await connected(first, node)
             await node.stop()
-            address = right[node.name]
+            address = correct_addresses[node.name]
             node.myself = dataclasses.replace(node.myself, address=address)
         first._addresses = {
-            "n1": right["n1"],
-            "n2": right[addresses[0]],
-            "n3": right[addresses[1]],
+            "n1": correct_addresses["n1"],
+            "n2": correct_addresses[addresses[0]],
+            "n3": correct_addresses[addresses[1]],
         }
         first.peers.refresh()
         for node in others:
@@ -570,11 +572,11 @@ def test_votes_and_heartbeats_go_first_and_frames_stay_small() -> None:
     meta = SnapshotMeta(1, 1, 0, Configuration.initial((1,)))
     chunk = Envelope(1, 1, 2, SnapshotChunk(1, 1, 0, meta, ((b"k", payload),), 0, last=True))
     vote = Envelope(1, 1, 2, VoteRequest(2, 0, 0))
-    beat = Envelope(2, 1, 2, HeartbeatRequest(2, 0))
-    frames = encode_packets([[append, chunk], b"encoded", [append, vote], [append, beat]])
+    heartbeat = Envelope(2, 1, 2, HeartbeatRequest(2, 0))
+    frames = encode_packets([[append, chunk], b"encoded", [append, vote], [append, heartbeat]])
     assert frames[0] == b"encoded"
     envelopes = [envelope for frame in frames[1:] for envelope in decode_frame(frame)]
-    assert envelopes[:2] == [beat, vote]
+    assert envelopes[:2] == [heartbeat, vote]
     assert envelopes[2:] == [append, chunk, append, append]
     assert all(len(frame) < 2 * FRAME_BYTES_MAX for frame in frames)
 

@@ -34,7 +34,7 @@ from tests.unit.server.multigroup.manager_setup import get, put
 
 
 @pytest.mark.parametrize(
-    ("tenths", "expected"),
+    ("sizes_in_tenths", "expected"),
     [
         ([[1, 1], [1]], [[0, 1, 2]]),
         ([[4, 4], [4]], [[0, 1], [2]]),
@@ -43,12 +43,12 @@ from tests.unit.server.multigroup.manager_setup import get, put
     ],
 )
 def test_replies_are_packed_into_frames_in_order(
-    tenths: list[list[int]], expected: list[list[int]]
+    sizes_in_tenths: list[list[int]], expected: list[list[int]]
 ) -> None:
     stream = Node().sessions.open(RemoteCaller("127.0.0.1:1"))
     stream.frames()  # the hello
     sent: list[tuple[int, bytes]] = []
-    for group, sizes in enumerate(tenths):
+    for group, sizes in enumerate(sizes_in_tenths):
         results = [bytes(size * FRAME_BYTES_MAX // 10) for size in sizes]
         ids = list(range(len(sent), len(sent) + len(sizes)))
         sent += [(group, result) for result in results]

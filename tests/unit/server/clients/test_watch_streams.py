@@ -27,9 +27,9 @@ from kvorum_server.transport.status import Status
 from tests.unit.client.client_calls_setup import HELLO, Aborted, Context, Node, checked
 
 
-def request_frame(*created: WatchCreate, hello: bool = True, **wants: list[int]) -> bytes:
-    greeting = ClientHello(wire_version=WIRE_VERSION) if hello else None
-    return WatchFrame(hello=greeting, created=created, **wants).SerializeToString()
+def request_frame(*created: WatchCreate, hello: bool = True, **fields: list[int]) -> bytes:
+    client_hello = ClientHello(wire_version=WIRE_VERSION) if hello else None
+    return WatchFrame(hello=client_hello, created=created, **fields).SerializeToString()
 
 
 def events(*sizes: int) -> bytes:
@@ -61,14 +61,16 @@ async def test_frames_become_events_and_turn_output_becomes_frames() -> None:
     created = WatchCreate(watch=1, group=1, key=b"k")
     node, context = Node(), Context(request_frame(created, cancelled=[7], progress=[1]))
     watched = Watched(1, [(1, events(1, 1))], {1: (9, 4)}, [(2, Error(code=COMPACTED))])
-    first, delivered, marks = await run(node, context, lambda: node.watches.deliver(watched))
+    first, delivered, progress_frame = await run(
+        node, context, lambda: node.watches.deliver(watched)
+    )
     assert first.hello == HELLO
     assert [(one.watch, len(one.events)) for one in delivered.events] == [(1, 2)]
     assert not delivered.progress, (
         "progress follows the end notice, so that it excludes ended watches"
     )
-    (mark,) = marks.progress
-    assert (mark.group, mark.revision, mark.newest_watch) == (1, 9, 4)
+    (progress,) = progress_frame.progress
+    assert (progress.group, progress.revision, progress.newest_watch) == (1, 9, 4)
     assert [(end.watch, end.error.code) for end in delivered.ended] == [(2, COMPACTED)]
     assert node.events == [WatchesRequested(1, (created,), (7,), (1,)), Disconnected(1)]
 

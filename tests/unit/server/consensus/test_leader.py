@@ -62,7 +62,7 @@ def role_of(raft: ConsensusCore) -> Role:
     return raft.role
 
 
-def a_leader(
+def elected_leader(
     configuration: Configuration = THREE, *, config: Config = CONFIG
 ) -> tuple[ConsensusCore, Ready]:
     """Return replica 1, unanimously elected in term 1, and its first output."""
@@ -89,20 +89,20 @@ def a_leader(
 
 
 def test_new_leader_appends_no_op() -> None:
-    _, output = a_leader()
+    _, output = elected_leader()
     no_op = Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")
     request = AppendRequest(1, 0, 0, (no_op,), 0)
     assert output.messages == [(2, request), (3, request)]
 
 
 def test_followers_at_same_index_share_one_request() -> None:
-    _, output = a_leader()
+    _, output = elected_leader()
     (_, to_second), (_, to_third) = output.messages
     assert to_second is to_third, "a shared request is encoded once"
 
 
 def test_the_leader_counts_itself_once_its_write_is_durable() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(2, AppendResponse(1, True, matched_index=1))
     drain(raft)
     entry = raft.propose(EntryKind.COMMANDS, 0, 1, b"x")
@@ -118,7 +118,7 @@ def test_the_leader_counts_itself_once_its_write_is_durable() -> None:
 
 def test_deposed_leader_sends_no_snapshot() -> None:
     """A snapshot request and a higher term can arrive in the same turn."""
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(2, AppendResponse(1, True, matched_index=1))
     drain(raft)
     raft.propose(EntryKind.COMMANDS, 0, 1, b"x")
@@ -134,19 +134,19 @@ def test_deposed_leader_sends_no_snapshot() -> None:
 
 
 def test_acknowledgement_beyond_sent_index_asserts() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     with pytest.raises(AssertionError, match="more than was sent"):
         raft.step(2, AppendResponse(1, True, matched_index=2))
 
 
 def test_second_leader_in_same_term_asserts() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     with pytest.raises(AssertionError, match="two leaders"):
         raft.step(2, HeartbeatRequest(1, 0))
 
 
 def test_responses_from_non_members_are_ignored() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(9, AppendResponse(1, True, matched_index=1))
     raft.step(9, HeartbeatResponse(1))
     assert not raft.has_ready()
@@ -161,7 +161,7 @@ def read_rounds(raft: ConsensusCore) -> dict[int, ReadRound]:
 
 
 def test_read_round_uses_fastest_follower_then_all_at_next_tick() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     for follower in (2, 3):
         raft.step(follower, AppendResponse(1, True, matched_index=1))
     drain(raft)
@@ -186,7 +186,7 @@ def test_read_round_uses_fastest_follower_then_all_at_next_tick() -> None:
 
 
 def test_leader_steps_down_on_higher_term_but_not_on_vote_request() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(2, VoteRequest(7, 9, 6))
     assert role_of(raft) is Role.LEADER, "a live leader ignores vote requests"
     raft.step(2, HeartbeatResponse(7))
@@ -194,7 +194,7 @@ def test_leader_steps_down_on_higher_term_but_not_on_vote_request() -> None:
 
 
 def test_heartbeat_commit_index_never_exceeds_follower_log() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(2, AppendResponse(1, True, matched_index=1))
     drain(raft)
     raft.tick()
@@ -204,7 +204,7 @@ def test_heartbeat_commit_index_never_exceeds_follower_log() -> None:
 
 
 def test_heartbeat_echo_follows_follower_clock_reset() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
     for clock in (900_000, 5):  # before and after the followers reboot
@@ -219,7 +219,7 @@ def test_heartbeat_echo_follows_follower_clock_reset() -> None:
 
 
 def test_responsive_follower_gets_commit_notice_without_heartbeat() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
     raft.step(2, HeartbeatResponse(1))
@@ -231,7 +231,7 @@ def test_responsive_follower_gets_commit_notice_without_heartbeat() -> None:
 
 
 def test_watched_follower_gets_commit_notice_when_nothing_is_in_flight() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     for replica in (2, 3):
         raft.step(replica, AppendResponse(1, True, matched_index=1))
         raft.step(replica, HeartbeatResponse(1, watched=replica == 2))
@@ -252,14 +252,14 @@ def test_watched_follower_gets_commit_notice_when_nothing_is_in_flight() -> None
 def test_uncommitted_entries_never_make_log_overlong() -> None:
     """Otherwise no log could be compacted, and followers would stop accepting entries."""
     large_window = replace(CONFIG, log_inflight_bytes_max=1 << 20, log_bytes_max=1000)
-    raft, _ = a_leader(config=large_window)
+    raft, _ = elected_leader(config=large_window)
     while isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, b"x" * 100), Entry):
         assert not raft.log_is_overlong
     assert not raft.log_is_overlong
 
 
 def test_uncommitted_bytes_are_limited() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     big = b"x" * (300 - ENTRY_OVERHEAD_BYTES)
     assert isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, big), Entry)
     assert raft.propose(EntryKind.COMMANDS, 0, 1, b"") is ProposeRejection.LOG_FULL
@@ -270,14 +270,14 @@ def test_uncommitted_bytes_are_limited() -> None:
 
 
 def test_log_time_never_decreases() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.propose(EntryKind.COMMANDS, 50, 1, b"")
     with pytest.raises(AssertionError, match="log time"):
         raft.propose(EntryKind.COMMANDS, 49, 1, b"")
 
 
 def test_leader_without_responses_steps_down_after_timeout() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     for _ in range(CONFIG.election_ticks_max - 1):
         raft.tick()
     assert role_of(raft) is Role.LEADER
@@ -287,7 +287,7 @@ def test_leader_without_responses_steps_down_after_timeout() -> None:
 
 
 def test_single_voter_leader_never_steps_down() -> None:
-    raft, _ = a_leader(Configuration.initial((11,)))
+    raft, _ = elected_leader(Configuration.initial((11,)))
     assert raft.status().commit == 1
     for _ in range(3 * CONFIG.election_ticks_max):
         raft.tick()
@@ -295,7 +295,7 @@ def test_single_voter_leader_never_steps_down() -> None:
 
 
 def test_full_disks_are_known_to_the_leader() -> None:
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(3, HeartbeatResponse(1, disk_full=True))
     assert raft.status().full_replicas == {3}
     raft.disk_full = True
@@ -305,7 +305,7 @@ def test_full_disks_are_known_to_the_leader() -> None:
 
 def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
     """The follower responds to heartbeats only, for example because its log is at the limit."""
-    raft, _ = a_leader()
+    raft, _ = elected_leader()
     raft.step(3, HeartbeatResponse(1, disk_full=True))
     assert raft.quorum_has_space(), "a new leader assumes that replica 2 accepts entries"
     for _ in range(LOST_PROBES_MAX):

@@ -89,9 +89,9 @@ def test_every_term_belongs_to_one_replica() -> None:
         term = generator.randrange(5 * REPLICAS_MAX)
         owners = {paxos.next_term(term, number): number for number in range(1, 8)}
         assert len(owners) == 7
-        for mine, owner in owners.items():
-            assert term < mine <= term + REPLICAS_MAX
-            assert mine % REPLICAS_MAX == owner
+        for owned_term, owner in owners.items():
+            assert term < owned_term <= term + REPLICAS_MAX
+            assert owned_term % REPLICAS_MAX == owner
 
 
 def test_promise_reports_last_log_position() -> None:

@@ -92,7 +92,7 @@ async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
     log = Log()
     source = f"srv://{server_address}/_kvorum._tcp.kvorum.test"
     config = Config(name="n2", discovery_srv=source)
-    searching = asyncio.create_task(find_cluster(config, log, NodeDialler()))
+    task = asyncio.create_task(find_cluster(config, log, NodeDialler()))
 
     async def logged(reason: str) -> None:
         while not any(reason in str(details.get("reason")) for _, details in log.lines):
@@ -105,7 +105,7 @@ async def test_node_waiting_for_dns_logs_each_reason_once() -> None:
     present.append(nodes[0])
     await logged("returned n1; none of them belongs to a running cluster")
     present[:] = nodes
-    found = await searching
+    found = await task
     server.close()
     text = ",".join(f"n{number}=127.0.0.{number}:{PORT}" for number in (1, 2, 3))
     assert found == Found(InitialCluster.parse(text))

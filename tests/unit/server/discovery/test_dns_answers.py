@@ -233,6 +233,6 @@ def test_corrupted_query_is_answered_or_malformed(
     name: str, kind: int, changes: list[tuple[int, int]], view: ZoneView | None
 ) -> None:
     wire = bytearray(dns.message.make_query(name, f"TYPE{kind}", payload=4096).to_wire())
-    for place, value in changes:
-        wire[place % len(wire)] = value
+    for position, value in changes:
+        wire[position % len(wire)] = value
     check(bytes(wire), view)

@@ -63,7 +63,7 @@ class Caller:
 
 
 @contextlib.asynccontextmanager
-async def calling(directory: Path, **options: Any) -> AsyncIterator[Caller]:
+async def open_caller(directory: Path, **options: Any) -> AsyncIterator[Caller]:
     async with (
         local_node(directory, has_cluster=False, shutdown_grace_ms=100, **options) as node,
         grpc.aio.insecure_channel(node.config.listen) as channel,
@@ -73,7 +73,7 @@ async def calling(directory: Path, **options: Any) -> AsyncIterator[Caller]:
 
 async def test_every_method_has_a_handler(tmp_path: Path) -> None:
     methods = api.DESCRIPTOR.services_by_name["Store"].methods
-    async with calling(tmp_path) as caller:
+    async with open_caller(tmp_path) as caller:
         assert set(caller.node.gateway.methods) == {f"/kvorum.v1.Store/{m.name}" for m in methods}
         for method in methods:
             _, message = await caller.error(b"\xff", method.name)
@@ -82,8 +82,10 @@ async def test_every_method_has_a_handler(tmp_path: Path) -> None:
 
 def test_the_manual_has_every_status_and_code() -> None:
     rows = re.findall(r"^\| `([A-Z_]+)` \| (.*?) \|", PAGE.read_text(encoding="utf-8"), re.M)
-    told = {(status, code) for status, codes in rows for code in re.findall(r"`([A-Z_]+)`", codes)}
-    assert told == {
+    documented = {
+        (status, code) for status, codes in rows for code in re.findall(r"`([A-Z_]+)`", codes)
+    }
+    assert documented == {
         (one.status.name, one.code) for one in (*OF_CODES.values(), *OF_ERRORS.values())
     }
 
@@ -136,14 +138,14 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
 async def test_invalid_request_is_rejected_without_cluster(
     tmp_path: Path, request_: Message | bytes, method: str, reason: str
 ) -> None:
-    async with calling(tmp_path) as caller:
+    async with open_caller(tmp_path) as caller:
         code, message = await caller.error(request_, method)
     assert code in {"INVALID_REQUEST", "LIMIT_EXCEEDED"}
     assert reason in message
 
 
 async def test_missing_cluster_and_shutdown_are_reported(tmp_path: Path) -> None:
-    async with calling(tmp_path) as caller:
+    async with open_caller(tmp_path) as caller:
         assert (await caller.error(api.GetRequest(key=b"k")))[0] == "UNAVAILABLE"
         assert (await caller.error(api.ScanRequest()))[0] == "UNAVAILABLE"
         await caller.node.gateway.close()
@@ -156,7 +158,7 @@ async def test_missing_cluster_and_shutdown_are_reported(tmp_path: Path) -> None
 
 async def test_client_over_pending_limit_is_rejected_except_for_leases(tmp_path: Path) -> None:
     put, keep = api.PutRequest(key=b"k"), api.LeaseKeepAliveRequest(lease=1)
-    async with calling(tmp_path, pending_commands_max=2) as caller:
+    async with open_caller(tmp_path, pending_commands_max=2) as caller:
         waiting = caller.start(put, timeout=100)
         await caller.wait_for_pending(1)
         assert (await caller.error(put))[0] == "BUSY"
@@ -177,7 +179,7 @@ async def test_client_over_pending_limit_is_rejected_except_for_leases(tmp_path:
 async def test_scans_and_watches_have_separate_limits(
     tmp_path: Path, option: str, limited: Message, other: Message
 ) -> None:
-    async with calling(tmp_path, **{option: 1}) as caller:
+    async with open_caller(tmp_path, **{option: 1}) as caller:
         waiting = caller.start(limited)
         await caller.wait_for_pending(1)
         code, message = await caller.error(limited)

@@ -23,8 +23,13 @@ def test_the_overview_has_nodes_partitions_and_problems() -> None:
     assert found["nodes"][0]["leads"] == 1
     assert found["nodes"][0]["activity"][0]["per_second"] == 100.0
     assert found["problems"][0]["text"] == "n3 does not answer: h3:7400 is silent"
-    led, lost = found["partitions"]
-    assert (led["from"], led["to"], led["leader"], led["nodes"]) == (
+    with_leader, lost = found["partitions"]
+    assert (
+        with_leader["from"],
+        with_leader["to"],
+        with_leader["leader"],
+        with_leader["nodes"],
+    ) == (
         0,
         0.5,
         "n1",
@@ -37,8 +42,8 @@ def test_in_doubt_transactions_are_listed_or_unknown() -> None:
     status = ClusterStatus((node(1),), ())
     assert overview_of(status, None)["transactions"] is None
     one = TransactionInfo("ab", "pending", 3.0, 1, (1, 2), 4, 5.0)
-    (told,) = overview_of(status, [one])["transactions"]
-    assert (told["id"], told["partitions"], told["locks"]) == ("ab", (1, 2), 4)
+    (transaction,) = overview_of(status, [one])["transactions"]
+    assert (transaction["id"], transaction["partitions"], transaction["locks"]) == ("ab", (1, 2), 4)
 
 
 def test_dead_replica_is_listed_as_down() -> None:

@@ -146,7 +146,7 @@ async def test_one_node_of_three_is_not_ready_and_reports_reason(tmp_path: Path)
     )
     config = config_of(tmp_path, initial_cluster=names)
     node = Node(dataclasses.replace(config, listen=listen))
-    life = asyncio.create_task(node.run())
+    task = asyncio.create_task(node.run())
     try:
 
         async def is_listening() -> bool:
@@ -163,7 +163,7 @@ async def test_one_node_of_three_is_not_ready_and_reports_reason(tmp_path: Path)
         assert not await serving(listen)
     finally:
         node.begin_stop()
-        assert await life == 0
+        assert await task == 0
 
 
 def metric_names() -> list[str]:

@@ -40,7 +40,7 @@ Patch = pytest.MonkeyPatch
 Mutant = Callable[[Patch], None]
 
 
-def decide_without_a_look_at_the_record(patch: Patch) -> None:
+def decide_ignoring_record(patch: Patch) -> None:
     """Let a later decision commit an aborted transaction."""
     original = Transactions.decide
 
@@ -52,7 +52,7 @@ def decide_without_a_look_at_the_record(patch: Patch) -> None:
     patch.setattr(Transactions, "decide", decide)
 
 
-def decide_after_not_after(patch: Patch) -> None:
+def commit_after_deadline(patch: Patch) -> None:
     """Commit after the deadline, when participants may already have aborted."""
     original = Transactions.decide
 
@@ -66,7 +66,7 @@ def decide_after_not_after(patch: Patch) -> None:
     patch.setattr(Transactions, "decide", decide)
 
 
-def decide_by_a_record_that_may_be_forgotten(patch: Patch) -> None:
+def report_forgotten_as_aborted(patch: Patch) -> None:
     """Report a commit whose record has expired as aborted."""
     original = Transactions._outcome_without_record
 
@@ -77,7 +77,7 @@ def decide_by_a_record_that_may_be_forgotten(patch: Patch) -> None:
     patch.setattr(Transactions, "_outcome_without_record", outcome)
 
 
-def abort_before_not_after(patch: Patch) -> None:
+def abort_before_deadline(patch: Patch) -> None:
     """Report an undecided transaction as aborted."""
     original = Transactions.recover
 
@@ -89,7 +89,7 @@ def abort_before_not_after(patch: Patch) -> None:
     patch.setattr(Transactions, "recover", recover)
 
 
-def _without(patch: Patch, *kinds: str) -> None:
+def _disable_locks(patch: Patch, *kinds: str) -> None:
     original = LockTable.add
 
     def add(self: LockTable, number: bytes, part: TransactionPart, since: int = 0) -> None:
@@ -111,15 +111,15 @@ def _without(patch: Patch, *kinds: str) -> None:
 
 def keys_read_are_not_locked(patch: Patch) -> None:
     """Allow write skew: two transactions each write a key that the other has read."""
-    _without(patch, "reads")
+    _disable_locks(patch, "reads")
 
 
 def ranges_read_are_not_locked(patch: Patch) -> None:
     """Allow phantoms."""
-    _without(patch, "scans")
+    _disable_locks(patch, "scans")
 
 
-def locks_are_forgotten_at_a_restart(patch: Patch) -> None:
+def lose_locks_on_restart(patch: Patch) -> None:
     """Lose locks and intents on a restart or a snapshot install."""
 
     def load(_: Transactions) -> Iterator[tuple[bytes, Prepared, TransactionPart]]:
@@ -130,7 +130,7 @@ def locks_are_forgotten_at_a_restart(patch: Patch) -> None:
     patch.setattr(Phases, "_load", lambda _: {})
 
 
-def a_plain_increment_passes_locks(patch: Patch) -> None:
+def increment_ignoring_locks(patch: Patch) -> None:
     """Let a plain increment ignore locks, so that a prepared intent overwrites it."""
     original = Operations.increment
 
@@ -142,7 +142,7 @@ def a_plain_increment_passes_locks(patch: Patch) -> None:
     patch.setattr(Operations, "increment", increment)
 
 
-def settled_after_the_first_has_finished(patch: Patch) -> None:
+def settle_after_first_participant(patch: Patch) -> None:
     """Delete the decision record while participants still need it."""
 
     def settle(self: Decisions, command: Settle) -> None:
@@ -161,17 +161,17 @@ def finish_twice(patch: Patch) -> None:
     original = Transactions.finish
 
     def finish(self: Transactions, command: Finish, result: Result, budget: Budget) -> None:
-        place = self._group, command.transaction.number
+        part_key = self._group, command.transaction.number
         if command.transaction.number in self._prepared:
-            parts[place] = self.locks.held[command.transaction.number]
-        elif command.committed and place in parts:
-            self.intents.write(parts[place])
+            parts[part_key] = self.locks.held[command.transaction.number]
+        elif command.committed and part_key in parts:
+            self.intents.write(parts[part_key])
         original(self, command, result, budget)
 
     patch.setattr(Transactions, "finish", finish)
 
 
-def commit_without_asking(patch: Patch) -> None:
+def commit_on_timeout(patch: Patch) -> None:
     """Use Skeen's timeout: a pre-committed group commits if no message arrives."""
     original = Phases.deferred_requests
 
@@ -193,7 +193,7 @@ def drop_after_pre_commit(patch: Patch) -> None:
     patch.setattr(Phases, "has_pre_committed", lambda *_: False)
 
 
-def pre_commit_what_was_dropped(patch: Patch) -> None:
+def pre_commit_dropped_transaction(patch: Patch) -> None:
     """Acknowledge the pre-commit of an unknown transaction."""
     original = Transactions.pre_commit
 
@@ -205,12 +205,12 @@ def pre_commit_what_was_dropped(patch: Patch) -> None:
     patch.setattr(Transactions, "pre_commit", pre_commit)
 
 
-def wait_for_those_who_have_forgotten(patch: Patch) -> None:
+def wait_forever_on_forgotten(patch: Patch) -> None:
     """Make a pre-committed group wait forever for one that has forgotten the transaction."""
     patch.setattr(InDoubt, "conclusion", lambda *_: None)
 
 
-def drop_what_somebody_has_forgotten(patch: Patch) -> None:
+def treat_forgotten_as_dropped(patch: Patch) -> None:
     """Treat a group that has forgotten a transaction as having dropped it."""
 
     def conclusion(self: InDoubt, phase: Phase) -> Submission | None:
@@ -220,23 +220,23 @@ def drop_what_somebody_has_forgotten(patch: Patch) -> None:
 
 
 MUTANTS: tuple[tuple[Mutant, bool, int], ...] = (
-    (decide_without_a_look_at_the_record, False, 19),
-    (decide_after_not_after, False, 30),
-    (decide_by_a_record_that_may_be_forgotten, False, 30),
-    (abort_before_not_after, False, 4),
+    (decide_ignoring_record, False, 19),
+    (commit_after_deadline, False, 30),
+    (report_forgotten_as_aborted, False, 30),
+    (abort_before_deadline, False, 4),
     (keys_read_are_not_locked, False, 146),
     (ranges_read_are_not_locked, False, 4),
-    (locks_are_forgotten_at_a_restart, False, 6),
-    (a_plain_increment_passes_locks, False, 37),
-    (settled_after_the_first_has_finished, False, 19),
+    (lose_locks_on_restart, False, 6),
+    (increment_ignoring_locks, False, 37),
+    (settle_after_first_participant, False, 19),
     (finish_twice, False, 20),
     (keys_read_are_not_locked, True, 11),
-    (locks_are_forgotten_at_a_restart, True, 40),
-    (commit_without_asking, True, 12),
-    (settled_after_the_first_has_finished, True, 24),
+    (lose_locks_on_restart, True, 40),
+    (commit_on_timeout, True, 12),
+    (settle_after_first_participant, True, 24),
     (drop_after_pre_commit, True, 4),
-    (pre_commit_what_was_dropped, True, 12),
-    (wait_for_those_who_have_forgotten, True, 1105),
-    (drop_what_somebody_has_forgotten, True, 8236),
+    (pre_commit_dropped_transaction, True, 12),
+    (wait_forever_on_forgotten, True, 1105),
+    (treat_forgotten_as_dropped, True, 8236),
 )
 """A mutant, whether it uses three phases, and a detecting seed at which the search starts."""

@@ -41,14 +41,14 @@ LIFETIME = 1500
 FOREVER = 10**9
 """A deadline that must be rejected, because the locks would outlive the client."""
 GREEDY_EVERY = 10
-"""One in this many seeds has a client that requests FOR_EVER."""
+"""One in this many seeds has a client that requests FOREVER."""
 SUSPENDED_MAX = 10_000
 """Milliseconds of log time; much longer than the retention of outcomes."""
 FAULT_FREE_ROUNDS = 5000
 COUNTER = b"n"
 CLAIM = b"claim"
 
-Answered = Callable[[Result], None]
+ResultCallback = Callable[[Result], None]
 
 
 class Disagreement(AssertionError):
@@ -57,12 +57,12 @@ class Disagreement(AssertionError):
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A command in flight; ``answered`` delivers the result to its sender."""
+    """A command in flight; ``on_result`` delivers the result to its sender."""
 
     group: int
     command: Submission
-    answered: Answered
-    once: bool
+    on_result: ResultCallback
+    is_deduplicated: bool
     """True for client commands, whose duplicates a session would filter out."""
 
 
@@ -73,8 +73,8 @@ class Client:
     number: bytes
     three_phases: bool
     not_after: int
-    counts: bool
-    claims_in: int
+    increments_counter: bool
+    claim_group: int
     """The group in which the client writes its claim, or 0 for none."""
     scans: bool
     alive: bool = True
@@ -107,14 +107,14 @@ class Client:
         all groups, so a client that writes it must have read it as absent everywhere.
         """
         part = TransactionPart(writes=[Operation(put=Put(key=self.key, value=self.number))])
-        if self.counts:
+        if self.increments_counter:
             part.writes.append(Operation(increment=wire.Increment(key=COUNTER, by=1)))
-        if self.claims_in:
+        if self.claim_group:
             if self.scans:
                 part.scans.append(wire.RangeRead(key=CLAIM, range_end=CLAIM + b"~", revision=1))
             else:
                 part.reads.append(wire.KeyRead(key=CLAIM))
-            if self.claims_in == group:
+            if self.claim_group == group:
                 part.writes.append(Operation(put=Put(key=CLAIM, value=self.number)))
         return part
 
@@ -129,7 +129,7 @@ class CommitSimulation:
         self.in_flight: dict[int, set[bytes]] = {group: set() for group in GROUPS}
         self.claims = self.generator.random() < 0.5
         self.scans = self.generator.random() < 0.5
-        self.storm = self.generator.random() < 0.7
+        self.injects_faults = self.generator.random() < 0.7
         """Whether faults are injected. If not, only the order of messages is random."""
         self.delivery_probability = self.generator.uniform(0.2, 0.6)
         """The probability that a step delivers a message."""
@@ -147,8 +147,8 @@ class CommitSimulation:
             number,
             three_phases,
             self.generator.randrange(LIFETIME // 3, LIFETIME),
-            counts=not self.claims and self.generator.random() < 0.5,
-            claims_in=self.generator.choice(GROUPS) if self.claims else 0,
+            increments_counter=not self.claims and self.generator.random() < 0.5,
+            claim_group=self.generator.choice(GROUPS) if self.claims else 0,
             scans=self.scans,
         )
 
@@ -160,7 +160,7 @@ class CommitSimulation:
                 self._begin(begin.pop())
             self._step()
         for client in self.clients:
-            client.alive &= not self.storm or self.generator.random() < 0.5
+            client.alive &= not self.injects_faults or self.generator.random() < 0.5
         self.faults_stopped = True
         for _ in range(FAULT_FREE_ROUNDS):
             self._step()
@@ -180,7 +180,7 @@ class CommitSimulation:
             self._deliver(self.messages.pop(self.generator.randrange(len(self.messages))))
         elif draw() < 0.5:
             self._run_deferred_requests(group)
-        elif not self.storm and not self.faults_stopped:
+        elif not self.injects_faults and not self.faults_stopped:
             return
         elif draw() < 0.4:
             # An idle leader proposes nothing, so the time takes effect with the next entry.
@@ -190,7 +190,7 @@ class CommitSimulation:
             if draw() < 0.5:
                 self.groups[group].restart()
         elif draw() < 0.6:
-            self._count_plainly(group)
+            self._increment_directly(group)
         elif not self.faults_stopped:
             self.generator.choice(self.clients).alive = False
 
@@ -201,21 +201,21 @@ class CommitSimulation:
             self._run_deferred_requests(group)
         self.suspended.pop()()
 
-    def _count_plainly(self, group: int) -> None:
+    def _increment_directly(self, group: int) -> None:
         """Increment the counter outside any transaction."""
         increment = Submission(increment=wire.Increment(key=COUNTER, by=1))
         if not self.groups[group].do(increment).HasField("error"):
             self.counted[group] += 1
 
     def _deliver(self, message: Message) -> None:
-        is_lost = self.storm and not self.faults_stopped and self.generator.random() < 0.15
+        is_lost = self.injects_faults and not self.faults_stopped and self.generator.random() < 0.15
         if is_lost:
             return
-        if not message.once and self.generator.random() < 0.2:
+        if not message.is_deduplicated and self.generator.random() < 0.2:
             self.messages.append(message)
         result = self.groups[message.group].do(message.command)
         if self.faults_stopped or self.generator.random() < 0.9:
-            message.answered(result)
+            message.on_result(result)
 
     def _run_deferred_requests(self, group: int) -> None:
         """Do the work of a group's leader for one tick."""
@@ -230,7 +230,9 @@ class CommitSimulation:
                 if command is not None:
                     harness.do(command)
 
-            self.messages.append(Message(deferred.group, deferred.command, conclude, once=False))
+            self.messages.append(
+                Message(deferred.group, deferred.command, conclude, is_deduplicated=False)
+            )
 
     # --- The client ---
 
@@ -240,7 +242,7 @@ class CommitSimulation:
         """Send commands to several groups and call `then` when all have responded."""
         client.waits_for = len(commands)
 
-        def answered(result: Result) -> None:
+        def on_result(result: Result) -> None:
             if not client.alive:
                 return
             client.failed |= result.HasField("error")
@@ -250,7 +252,7 @@ class CommitSimulation:
                 then()
 
         for group, command in commands.items():
-            self.messages.append(Message(group, command, answered, once=True))
+            self.messages.append(Message(group, command, on_result, is_deduplicated=True))
 
     def _begin(self, client: Client) -> None:
         groups: Sequence[int] = GROUPS[1:]
@@ -299,20 +301,20 @@ class CommitSimulation:
         def send() -> None:
             self._send(client, {GROUPS[0]: Submission(decide=decide)}, decided)
 
-        if commit and self.storm and self.generator.random() < 0.2:
+        if commit and self.injects_faults and self.generator.random() < 0.2:
             # The client is suspended and misses the response.
             self.messages.append(
-                Message(GROUPS[0], Submission(decide=decide), lambda _: None, once=True)
+                Message(GROUPS[0], Submission(decide=decide), lambda _: None, is_deduplicated=True)
             )
             self.suspended.append(send)
             return
         send()
-        if commit and self.storm and self.generator.random() < 0.2:
+        if commit and self.injects_faults and self.generator.random() < 0.2:
             # The caller is cancelled and sends an abort; the first decision to arrive wins.
             client.alive = False
             abort = wire.Decide(transaction=client.identity, participants=GROUPS[1:])
             self.messages.append(
-                Message(GROUPS[0], Submission(decide=abort), lambda _: None, once=True)
+                Message(GROUPS[0], Submission(decide=abort), lambda _: None, is_deduplicated=True)
             )
 
     # --- Checks ---
@@ -337,7 +339,7 @@ class CommitSimulation:
                 raise Disagreement(
                     f"{client.number!r} reported {client.reported_outcome}, but is {found[0]}"
                 )
-            committed += found[0] and client.counts
+            committed += found[0] and client.increments_counter
         for group, harness in self.groups.items():
             expected, found_count = committed + self.counted[group], harness.get(COUNTER) or b"0"
             if int(found_count) != expected:

@@ -63,13 +63,13 @@ def test_past_range_matches_versions_of_its_keys(engine: Engine, seed: int) -> N
         start, end = sorted(chance.sample([*KEYS, b"\xff\xff"], 2))
         reverse = chance.random() < 0.5
         query = Range(key=start, range_end=end, revision=revision, reverse=reverse)
-        wanted = [
+        expected = [
             (escape(key), version)
             for key in sorted(KEYS, reverse=reverse)
             if start <= key < end
             and (version := history.version_at(engine, key, revision)) is not None
         ]
-        assert [found for found in history.versions_at(engine, query) if found] == wanted
+        assert [found for found in history.versions_at(engine, query) if found] == expected
 
 
 @pytest.mark.parametrize("reverse", [False, True])

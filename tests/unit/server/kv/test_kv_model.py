@@ -63,14 +63,16 @@ LEASES = st.sampled_from([1, 2, 3, 1024, 2048, 3072])
 TTLS = st.sampled_from([5, 30, 10_000])
 
 puts = st.builds(Put, key=KEYS, value=VALUES, previous=st.booleans())
-keeping_puts = st.builds(Put, key=KEYS, ignore_value=st.booleans(), ignore_lease=st.just(True))
+lease_preserving_puts = st.builds(
+    Put, key=KEYS, ignore_value=st.booleans(), ignore_lease=st.just(True)
+)
 leased_puts = st.builds(Put, key=KEYS, lease=LEASES)
-passing_puts = st.builds(Put, key=KEYS, ttl_ms=TTLS, previous=st.booleans())
+ttl_puts = st.builds(Put, key=KEYS, ttl_ms=TTLS, previous=st.booleans())
 sequential_puts = st.builds(
     Put, key=KEYS, sequential=st.just(True), lease=st.one_of(st.just(0), LEASES)
 )
-any_puts = st.one_of(puts, keeping_puts, leased_puts, passing_puts, sequential_puts)
-hopeless_puts = st.builds(Put, key=KEYS, lease=st.just(99))
+any_puts = st.one_of(puts, lease_preserving_puts, leased_puts, ttl_puts, sequential_puts)
+unknown_lease_puts = st.builds(Put, key=KEYS, lease=st.just(99))
 grants = st.builds(LeaseGrant, lease=st.one_of(st.just(0), LEASES), ttl_ms=TTLS)
 revocations = st.builds(LeaseRevoke, lease=LEASES)
 keep_alives = st.builds(LeaseKeepAlive, leases=st.lists(LEASES, max_size=3))
@@ -125,10 +127,10 @@ def txns_of(operations: st.SearchStrategy[Operation]) -> st.SearchStrategy[Txn]:
 
 
 txns = txns_of(st.one_of(plain_operations, st.builds(Operation, txn=txns_of(plain_operations))))
-doomed_txns = st.builds(
+failing_txns = st.builds(
     lambda done, failing: Txn(success=[*done, failing]),
     done=st.lists(plain_operations, min_size=1, max_size=3),
-    failing=st.builds(Operation, put=hopeless_puts),
+    failing=st.builds(Operation, put=unknown_lease_puts),
 )
 past_reads = st.builds(
     Txn,
@@ -154,7 +156,7 @@ commands = st.one_of(
     st.builds(Submission, delete_range=delete_ranges),
     st.builds(Submission, increment=increments),
     st.builds(Submission, txn=txns),
-    st.builds(Submission, txn=doomed_txns),
+    st.builds(Submission, txn=failing_txns),
     st.builds(Submission, txn=past_reads),
     st.builds(Submission, compact=st.builds(Compact, revision=st.integers(0, 15))),
 )
@@ -217,16 +219,16 @@ TOO_MANY_GETS = [
 
 
 @settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
-@given(story=st.lists(steps, max_size=25), level=st.sampled_from([2, 5]))
-@example(story=TOO_MANY_GETS, level=4)
-@example(story=TOO_MANY_GETS, level=5)
-def test_every_scenario_matches_model(story: list[list[Submission] | str], level: int) -> None:
+@given(scenario=st.lists(steps, max_size=25), level=st.sampled_from([2, 5]))
+@example(scenario=TOO_MANY_GETS, level=4)
+@example(scenario=TOO_MANY_GETS, level=5)
+def test_every_scenario_matches_model(scenario: list[list[Submission] | str], level: int) -> None:
     model = Model(
         CONFIG.range_keys_max, CONFIG.scan_page_keys_max, CONFIG.leases_max, CONFIG.lease_keys_max
     )
     busy, quiet = Harness(CONFIG), Harness(CONFIG)
     busy.level = level
-    for step in story:
+    for step in scenario:
         if step == "tick":
             step = busy.machine.maintenance(busy.stamp)
         if step == "clear":
@@ -255,11 +257,11 @@ def test_every_scenario_matches_model(story: list[list[Submission] | str], level
 
 
 @settings(max_examples=40, deadline=None, suppress_health_check=list(HealthCheck))
-@given(story=st.lists(entries, max_size=12))
-def test_full_garbage_collection_leaves_only_current_rows(story: list[list[Submission]]) -> None:
+@given(scenario=st.lists(entries, max_size=12))
+def test_full_garbage_collection_leaves_only_current_rows(scenario: list[list[Submission]]) -> None:
     """After compaction at the newest revision, one row per key remains."""
     machine = Harness(CONFIG)
-    for number, submissions in enumerate(story):
+    for number, submissions in enumerate(scenario):
         machine.level = 4 + number % 2
         machine.apply(*(one for one in submissions if may_be_logged(machine, one)))
     newest = Submission(compact=Compact(revision=machine.machine.status().revision))

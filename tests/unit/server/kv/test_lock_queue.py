@@ -190,7 +190,7 @@ def test_reservation_of_crashed_client_expires(partition):
     assert not partition.code(put(b"k"))
 
 
-def test_reservation_cannot_be_renewed_for_ever(partition):
+def test_reservation_cannot_be_renewed_forever(partition):
     part = partition.updates(b"k")
     for _ in range(RESERVATION_MS_MAX // 400 + 1):
         assert [partition.reserve(name, part) for name in "ab"] == [0, LOCKED]

@@ -467,6 +467,6 @@ def test_stored_error_below_level_5_has_text_of_older_releases(
     assert any(message.encode() in row for _, row in harness.rows())
 
 
-def test_a_refusal_carries_its_result() -> None:
+def test_rejection_carries_its_result() -> None:
     rejection = Rejection(ErrorCode.COMPACTED, "gone", oldest_revision=7)
     assert rejection.result().error.oldest_revision == 7

@@ -208,7 +208,7 @@ def test_finish_is_idempotent(other: Harness) -> None:
     assert other.get(b"n") == b"10"
 
 
-WAYS_THROUGH_A_WRITER = {
+CONFLICTING_REQUESTS = {
     "get": wire.Query(get=wire.Get(key=b"b")),
     "scan": wire.Query(range=wire.Range(key=b"a", range_end=b"c")),
     "put": Submission(put=Put(key=b"b")),
@@ -232,9 +232,9 @@ WAYS_THROUGH_A_WRITER = {
 }
 
 
-@pytest.mark.parametrize("way", WAYS_THROUGH_A_WRITER)
-def test_exclusive_lock_blocks_all_access(other: Harness, way: str) -> None:
-    request = WAYS_THROUGH_A_WRITER[way]
+@pytest.mark.parametrize("request_name", CONFLICTING_REQUESTS)
+def test_exclusive_lock_blocks_all_access(other: Harness, request_name: str) -> None:
+    request = CONFLICTING_REQUESTS[request_name]
     other.do(prepare(puts(b="2")))
     other.restart()
     rows = other.rows()
@@ -257,12 +257,12 @@ READS: dict[str, Callable[[], TransactionPart]] = {
 
 
 @pytest.mark.parametrize("read", READS)
-@pytest.mark.parametrize("way", ["put", "increment", "delete range", "put in a txn"])
-def test_read_locks_block_writes_until_finish(other: Harness, read: str, way: str) -> None:
+@pytest.mark.parametrize("request_name", ["put", "increment", "delete range", "put in a txn"])
+def test_read_locks_block_writes_until_finish(other: Harness, read: str, request_name: str) -> None:
     """Absent keys are locked too, so no phantom appears before the decision."""
     other.do(prepare(READS[read]()))
     other.restart()
-    request = WAYS_THROUGH_A_WRITER[way]
+    request = CONFLICTING_REQUESTS[request_name]
     assert isinstance(request, Submission)
     assert other.do(request).error.code == LOCKED
     assert other.do(prepare(puts(b="3"), "u")).error.code == LOCKED
@@ -391,11 +391,15 @@ def test_unfinished_transactions_are_listed(primary: Harness, other: Harness) ->
     other.do(prepare(puts(b="1", c="2")), stamp=100)
     primary.do(decide(puts(a="1")), stamp=200)
     query = wire.Query(transactions=wire.TransactionsQuery())
-    (here,) = other.read(query).transactions.transactions
-    (there,) = primary.read(query).transactions.transactions
-    assert (here.outcome, here.locks, there.outcome) == (PENDING, 2, COMMITTED)
-    assert list(there.participants) == [OTHER]
-    assert here.transaction == there.transaction == identity()
+    (at_participant,) = other.read(query).transactions.transactions
+    (at_primary,) = primary.read(query).transactions.transactions
+    assert (at_participant.outcome, at_participant.locks, at_primary.outcome) == (
+        PENDING,
+        2,
+        COMMITTED,
+    )
+    assert list(at_primary.participants) == [OTHER]
+    assert at_participant.transaction == at_primary.transaction == identity()
 
 
 def test_retried_get_ignores_newer_locks(other: Harness) -> None:
@@ -414,14 +418,14 @@ def test_retried_get_ignores_newer_locks(other: Harness) -> None:
 
 
 @pytest.mark.parametrize(
-    "question", [{"get": wire.Get(key=b"a")}, {"range": Range(key=b"a", range_end=b"z")}]
+    "query_fields", [{"get": wire.Get(key=b"a")}, {"range": Range(key=b"a", range_end=b"z")}]
 )
 def test_bounded_stale_read_waits_only_for_locks_older_than_bound(
-    other: Harness, question: dict[str, wire.Get | Range]
+    other: Harness, query_fields: dict[str, wire.Get | Range]
 ) -> None:
     """The transaction may have been committed as soon as it had prepared."""
     other.do(prepare(puts(a="one")), stamp=100)
-    query = Query(consistency=Query.STALE, **question)  # type: ignore[arg-type]
+    query = Query(consistency=Query.STALE, **query_fields)  # type: ignore[arg-type]
     assert not other.read(query).HasField("error"), "an unbounded stale read ignores locks"
     query.staleness_ms_max = 50
     query.asked_at = 99

@@ -30,20 +30,20 @@ RANGES = st.one_of(
 @given(st.lists(st.one_of(RANGES, KEYS, st.integers(0, 30)), max_size=120))
 def test_index_finds_all_watches_of_key(steps: list[Range | bytes | int]) -> None:
     index = WatchIndex[Range]()
-    watching: list[Range] = []
+    registered: list[Range] = []
     for step in steps:
         match step:
             case Range():
                 index.add(step)
-                watching.append(step)
+                registered.append(step)
             case bytes():
                 found = index.find(step)
                 assert len(found) == len(set(found)), "no watch is found twice"
-                assert set(found) == {one for one in watching if one.contains(step)}
-            case int() if watching:
-                index.remove(watching.pop(step % len(watching)))
-    assert set(index) == set(watching)
-    assert len(index) == len(watching)
+                assert set(found) == {one for one in registered if one.contains(step)}
+            case int() if registered:
+                index.remove(registered.pop(step % len(registered)))
+    assert set(index) == set(registered)
+    assert len(index) == len(registered)
 
 
 def test_removed_watches_leave_no_spans() -> None:
@@ -51,9 +51,9 @@ def test_removed_watches_leave_no_spans() -> None:
     index.add(Range(b"a", b"b"))
     index.find(b"a")
     for number in range(1000):
-        passing = Range(b"%d" % number, KEY_SPACE_END)
-        index.add(passing)
-        index.remove(passing)
+        temporary = Range(b"%d" % number, KEY_SPACE_END)
+        index.add(temporary)
+        index.remove(temporary)
     assert len(index) == 1
     assert len(index._spans) == 1
 

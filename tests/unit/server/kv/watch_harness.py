@@ -11,7 +11,7 @@ from kvorum_server.storage.engine import SPACE_BYTES
 from kvorum_server.storage.rows import Table
 from kvorum_server.types import NodeId
 from tests.simulator.world.engine import SimulatedEngine
-from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, lead_alone
+from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Machine, bootstrap_single_node
 
 Received = tuple[bytes, int, int, bytes]
 """Key, revision, version (0 = deleted), value."""
@@ -42,7 +42,7 @@ class WatchedMachine(Machine):
         super().start()
         self.events_by_watch: dict[tuple[int, int], list[WatchEvent]] = {}
         self.ended: dict[tuple[int, int], Error] = {}
-        self.marks: list[tuple[int, int]] = []
+        self.progress_notifications: list[tuple[int, int]] = []
         """(connection, revision)."""
 
     def turn_host(self, events: Sequence[Event]) -> Effects:
@@ -54,7 +54,9 @@ class WatchedMachine(Machine):
                 assert encoded, "an event batch must not be empty"
                 events_of = self.events_by_watch.setdefault((connection, number), [])
                 events_of += WatchEvents.FromString(encoded).events
-            self.marks += ((connection, reached) for reached, _ in watched.progress.values())
+            self.progress_notifications += (
+                (connection, reached) for reached, _ in watched.progress.values()
+            )
             for number, error in watched.ended:
                 self.ended[connection, number] = error
         return effects
@@ -93,7 +95,7 @@ def summary(item: Item) -> Received:
 
 def alone(config: Config = CONFIG) -> WatchedMachine:
     """Return a single-node cluster that leads its groups."""
-    return lead_alone(WatchedMachine(11, config))
+    return bootstrap_single_node(WatchedMachine(11, config))
 
 
 def keys(events: Iterable[Received]) -> list[bytes]:

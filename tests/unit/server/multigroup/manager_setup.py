@@ -39,7 +39,7 @@ from tests.simulator.world.engine import SimulatedEngine
 
 GROUP = 1
 CLIENT = 7
-PLENTY = 1 << 40
+PLENTY_BYTES = 1 << 40
 CONFIG = Config(segment_bytes=64 * 1024, checkpoint_entries=1 << 30)
 
 
@@ -89,7 +89,7 @@ class Machine:
         self.disk = SimulatedDisk(Random(1))
         self.engine = SimulatedEngine(Random(1))
         self.now = 1000
-        self.free_bytes = self.volume_bytes = PLENTY
+        self.free_bytes = self.volume_bytes = PLENTY_BYTES
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
@@ -162,8 +162,8 @@ class Machine:
 
     def flush(self) -> Effects:
         """Complete the oldest pending flush."""
-        number, reach = self.flushes.pop(0)
-        self.engine.finish_flush(reach)
+        number, flush_position = self.flushes.pop(0)
+        self.engine.finish_flush(flush_position)
         return self.turn(Flushed(number))
 
     def settle(self) -> None:
@@ -235,7 +235,7 @@ class Machine:
 AnyMachine = TypeVar("AnyMachine", bound=Machine)
 
 
-def lead_alone(machine: AnyMachine) -> AnyMachine:
+def bootstrap_single_node(machine: AnyMachine) -> AnyMachine:
     """Bootstrap a new machine as a single-node cluster and wait for its election."""
     machine.turn(Bootstrapped(bootstrap_record([machine.identity], machine.config)))
     machine.settle()
@@ -246,7 +246,7 @@ def lead_alone(machine: AnyMachine) -> AnyMachine:
 
 def alone(config: Config = CONFIG) -> Machine:
     """Return a single-node cluster that leads its groups."""
-    return lead_alone(Machine(11, config))
+    return bootstrap_single_node(Machine(11, config))
 
 
 Sent = tuple[Machine, NodeId, Envelope]

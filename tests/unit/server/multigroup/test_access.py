@@ -34,7 +34,7 @@ from tests.unit.server.multigroup.manager_setup import (
 
 ANN, BOB, CAT = Identity(1, "ann"), Identity(2, "bob"), Identity(3, "cat")
 GUARDED = dataclasses.replace(CONFIG, tls_certificate="n1.pem", tls_key="n1.key", tls_ca="ca.pem")
-BELOW_A = wire.Grant(key=b"a/", range_end=b"a0", read=True, write=True)
+PREFIX_A_GRANT = wire.Grant(key=b"a/", range_end=b"a0", read=True, write=True)
 
 
 class Guarded:
@@ -49,7 +49,7 @@ class Guarded:
         capabilities = ["users", "members", "status", "backup"]
         self.change_role("admin", granted=[everything], capabilities_granted=capabilities)
         self.change(add_role=wire.AddRole(name="team-a"))
-        self.change_role("team-a", granted=[BELOW_A])
+        self.change_role("team-a", granted=[PREFIX_A_GRANT])
         self.change(add_user=wire.AddUser(name="ann", roles=["admin"]))
         self.change(add_user=wire.AddUser(name="bob", roles=["team-a"]))
         self.change(add_user=wire.AddUser(name="cat"))
@@ -253,7 +253,7 @@ def test_watch_ends_when_permission_is_revoked(node: Guarded) -> None:
     machine.turn_host = turn  # type: ignore[assignment, method-assign]
     node.change_role("admin", users_added=["cat"])
     assert not ended
-    node.change_role("team-a", revoked=[BELOW_A])
+    node.change_role("team-a", revoked=[PREFIX_A_GRANT])
     assert [(number, error.code) for number, error in ended] == [(1, wire.PERMISSION_DENIED)]
 
 
@@ -342,7 +342,7 @@ def test_lease_is_not_renewed_without_permission_for_its_keys(node: Guarded) -> 
     assert not node.do(attach, BOB).code
     renewal = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [60_000, 60_000]
-    node.change_role("team-a", revoked=[BELOW_A], granted=[wire.Grant(key=b"b", write=True)])
+    node.change_role("team-a", revoked=[PREFIX_A_GRANT], granted=[wire.Grant(key=b"b", write=True)])
     assert list(node.answer(renewal, BOB).lease_keep_alive.ttl_ms) == [0, 60_000]
 
 

@@ -32,7 +32,7 @@ from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     Machine,
     Sent,
     Trio,
@@ -42,11 +42,11 @@ from tests.unit.server.multigroup.manager_setup import (
 
 PARTITIONS = 4
 REPLICAS = 3
-PATIENCE_TICKS = 1200
+TIMEOUT_TICKS = 1200
 QUICK = replace(CONFIG, preferred_leader_wait_ms=200, node_absence_ms_max=3000)
 
 
-class Spread(Trio):
+class PartitionedCluster(Trio):
     """Four nodes that share the partitions, by default four."""
 
     def __init__(self, partitions: int = PARTITIONS, replicas: int = REPLICAS) -> None:
@@ -57,8 +57,8 @@ class Spread(Trio):
         return [m for m in self.machines if m.identity not in self.cut_off]
 
     def leader(self, group: GroupId) -> Machine | None:
-        led = [m for m in self.up() if group in m.manager.replicas and m.is_leader(group)]
-        return led[0] if len(led) == 1 else None
+        leaders = [m for m in self.up() if group in m.manager.replicas and m.is_leader(group)]
+        return leaders[0] if len(leaders) == 1 else None
 
     def catalog(self) -> wire.MembersResult:
         """Return the members as applied by the catalog leader."""
@@ -106,7 +106,7 @@ class Spread(Trio):
 
     def until(self, reached: Callable[[], bool]) -> int:
         """Tick until `reached()` is true and return the number of ticks."""
-        for ticks in range(PATIENCE_TICKS):
+        for ticks in range(TIMEOUT_TICKS):
             if reached():
                 return ticks
             self.tick()
@@ -129,8 +129,8 @@ class Spread(Trio):
                 machine.turn(PeerConnected(other.identity))
 
 
-def settled() -> Spread:
-    cluster = Spread()
+def settled() -> PartitionedCluster:
+    cluster = PartitionedCluster()
     cluster.until(cluster.is_led_as_preferred)
     return cluster
 
@@ -150,10 +150,10 @@ def test_preferred_leaders_are_spread_evenly_and_stable() -> None:
 
 
 def test_node_transfers_leadership_one_group_at_a_time() -> None:
-    cluster = Spread(12)
+    cluster = PartitionedCluster(12)
     cluster.until(lambda: all(map(cluster.leader, cluster.partitions)))
     handed_over: dict[NodeId, list[int]] = {}
-    for ticks in range(PATIENCE_TICKS):
+    for ticks in range(TIMEOUT_TICKS):
         if cluster.is_led_as_preferred():
             break
         before = {group: cluster.leader(group) for group in cluster.partitions}
@@ -192,7 +192,7 @@ def test_full_node_gets_no_new_partitions_and_keeps_existing_ones() -> None:
     cluster.submit(wire.Submission(drain_member=wire.DrainMember(name="n4", undo=True)))
     cluster.tick(200)
     assert cluster.loads() == {11: 4, 22: 4, 33: 4}
-    fourth.free_bytes = PLENTY
+    fourth.free_bytes = PLENTY_BYTES
     cluster.until(lambda: cluster.loads() == {11: 3, 22: 3, 33: 3, 44: 3})
     fourth.free_bytes = 0
     cluster.tick(200)
@@ -219,12 +219,12 @@ def test_failed_transfer_to_preferred_leader_backs_off() -> None:
     cluster.until(lambda: cluster.leader(1) is other)
     requested: list[int] = []
 
-    def without_the_lead(sent: list[Sent]) -> list[Sent]:
-        handed = [one for one in sent if isinstance(one[2].message, TimeoutNow)]
-        requested.extend(other.now for _ in handed)
-        return [one for one in sent if one not in handed]
+    def drop_leader_transfers(sent: list[Sent]) -> list[Sent]:
+        transfers = [one for one in sent if isinstance(one[2].message, TimeoutNow)]
+        requested.extend(other.now for _ in transfers)
+        return [one for one in sent if one not in transfers]
 
-    cluster.message_filter = without_the_lead
+    cluster.message_filter = drop_leader_transfers
     cluster.tick(600)
     # TimeoutNow is resent with every heartbeat during a transfer; a pause follows.
     heartbeat_ms = QUICK.heartbeat_ticks * QUICK.tick_ms
@@ -282,7 +282,7 @@ def test_removed_member_is_drained_automatically() -> None:
 
 
 def test_a_member_with_the_only_replica_of_a_partition_can_be_removed() -> None:
-    cluster = Spread(replicas=1)
+    cluster = PartitionedCluster(replicas=1)
     cluster.until(cluster.is_led_as_preferred)
     leader = cluster.leader(CATALOG_GROUP)
     assert leader is not None
@@ -345,7 +345,7 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
 
     # The join commits, but the other voters never learn that. Only the second node can win the
     # catalog's next election, and it cannot commit an entry of its own.
-    def passes(sent: Sent) -> bool:
+    def is_delivered(sent: Sent) -> bool:
         sender, target, envelope = sent
         if envelope.group != CATALOG_GROUP or 44 not in first.manager.directory.addresses():
             return True
@@ -355,14 +355,14 @@ def test_new_catalog_leader_whose_roster_lacks_the_partition_leader_keeps_runnin
             return isinstance(envelope.message, PreVoteRequest | VoteRequest)
         return isinstance(envelope.message, PreVoteResponse | VoteResponse)
 
-    cluster.message_filter = lambda sent: list(filter(passes, sent))
+    cluster.message_filter = lambda sent: list(filter(is_delivered, sent))
     first.turn(JoinRequested(44, "n4", "n4:7400", 1))
     cluster.settle()
     newcomer.turn(Bootstrapped(cluster.bootstrap))
     cluster.tick(2 * REPORT_TICKS)
     first.turn(TransferRequested(GROUP, newcomer.identity))
     cluster.settle()
-    for _ in range(PATIENCE_TICKS):
+    for _ in range(TIMEOUT_TICKS):
         if not second.is_leader(CATALOG_GROUP):
             cluster.tick()
     assert second.is_leader(CATALOG_GROUP)

@@ -10,7 +10,7 @@ from kvorum_server.types import AppendRequest, AppendResponse, Entry, EntryKind,
 from tests.unit.server.multigroup.manager_setup import (
     CONFIG,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     Machine,
     Trio,
     alone,
@@ -26,7 +26,7 @@ SHORT = dataclasses.replace(CONFIG, log_bytes_max=2000, checkpoint_bytes=1 << 20
 def behind(machine: Machine) -> None:
     """Report that the engine of `machine` has fallen behind."""
     machine.now += CONFIG.tick_ms
-    machine.turn(Ticked(PLENTY, engine_is_behind=True))
+    machine.turn(Ticked(PLENTY_BYTES, engine_is_behind=True))
 
 
 def fill(cluster: Trio, leader: Machine, count: int, slow: Machine) -> int:

@@ -14,7 +14,7 @@ from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     Machine,
     Sent,
     Trio,
@@ -79,7 +79,7 @@ def test_full_replica_gets_no_entries_until_space_is_free() -> None:
         cluster.tick()
     assert full.replica.consensus.status().last_index == behind
     assert leader.value(b"19") == b"v"
-    full.free_bytes = PLENTY
+    full.free_bytes = PLENTY_BYTES
     cluster.tick(10)
     assert full.value(b"19") == b"v"
 
@@ -174,7 +174,7 @@ def test_disk_full_alarms_are_raised_and_cleared() -> None:
     (alarm,) = alarms(followers[0].manager, joins=False)
     assert alarm == "disk full: writes are refused until space is free"
     for follower in followers:
-        follower.free_bytes = PLENTY
+        follower.free_bytes = PLENTY_BYTES
     cluster.tick(4)
     assert [alarms(machine.manager, joins=False) for machine in cluster.machines] == [[], [], []]
 
@@ -183,7 +183,7 @@ def test_disk_full_alarms_are_raised_and_cleared() -> None:
 def test_full_leader_transfers_to_node_with_space(with_space: int) -> None:
     cluster = trio(RESERVED)
     for machine in cluster.machines:
-        machine.free_bytes = PLENTY if machine is cluster.machines[with_space] else 0
+        machine.free_bytes = PLENTY_BYTES if machine is cluster.machines[with_space] else 0
     cluster.tick(20)
     assert cluster.machines[with_space].is_leader()
 
@@ -219,7 +219,7 @@ def test_full_node_accepts_no_snapshot_until_space_is_free() -> None:
     cluster.tick(40)
     assert behind.value(b"29") is None
     assert chunks < 40, "the snapshot must not be resent on every tick"
-    behind.free_bytes = PLENTY
+    behind.free_bytes = PLENTY_BYTES
     cluster.tick(RESERVED.snapshot_timeout_ticks + 20)
     assert behind.value(b"29") == b"v"
 

@@ -11,14 +11,20 @@ from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.offline.restore import restore
 from kvorum_server.types import FEATURE_LEVEL
 from tests.unit.server.multigroup.manager_setup import CONFIG, Machine
-from tests.unit.server.offline.test_restore import bootstrap_record, file_of, opened, quiet, wanted
+from tests.unit.server.offline.test_restore import (
+    bootstrap_record,
+    file_of,
+    ignore_progress,
+    opened,
+    restore_options,
+)
 
 
 @pytest.mark.parametrize("level", range(1, FEATURE_LEVEL + 1))
 def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", level=level)
     alone = InitialCluster.parse("n1=127.0.0.1:7400")
-    restore(wanted(tmp_path, cluster=alone, replicas=1), quiet)
+    restore(restore_options(tmp_path, cluster=alone, replicas=1), ignore_progress)
     bootstrap = bootstrap_record(tmp_path / "n1")
     machine = Machine(bootstrap.members[0].identity)
     machine.turn(Bootstrapped(bootstrap))
@@ -28,7 +34,7 @@ def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: 
 
 def test_restored_node_has_the_highest_level_before_any_election(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", level=FEATURE_LEVEL)
-    restore(wanted(tmp_path), quiet)
+    restore(restore_options(tmp_path), ignore_progress)
     _, manager, _ = opened(tmp_path / "n1")
     assert manager.directory.level == FEATURE_LEVEL
 

@@ -32,7 +32,7 @@ from tests.unit.server.multigroup.manager_setup import (
     trio,
 )
 
-PATIENCE_TICKS = 12 * REPORT_TICKS
+TIMEOUT_TICKS = 12 * REPORT_TICKS
 
 
 def catalog_leader(cluster: Trio) -> Machine:
@@ -64,7 +64,7 @@ def replace(name: str, new_name: str) -> wire.Submission:
     return wire.Submission(replace_member=command)
 
 
-def arrive(cluster: Trio, identity: NodeId, name: str) -> Machine:
+def join_machine(cluster: Trio, identity: NodeId, name: str) -> Machine:
     """Add a new machine, let it join, and give it the bootstrap record."""
     machine = cluster.add(identity)
     catalog_leader(cluster).turn(JoinRequested(identity, name, f"{name}:7400", 1))
@@ -86,7 +86,7 @@ def voters(machine: Machine, group: int = GROUP) -> set[NodeId | None]:
 
 def tick_until(cluster: Trio, identities: set[int], leader: Machine) -> None:
     """Tick until `identities` are the voters of both groups, as applied by `leader`."""
-    for _ in range(PATIENCE_TICKS):
+    for _ in range(TIMEOUT_TICKS):
         cluster.tick()
         known = [configuration(leader, group) for group in (0, GROUP)]
         if all(not one.is_joint for one in known) and all(
@@ -102,7 +102,7 @@ def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
     first.propose(put(b"a", b"1"))
     cluster.settle()
     assert submit(cluster, add("n4")).HasField("done")
-    fourth = arrive(cluster, 44, "n4")
+    fourth = join_machine(cluster, 44, "n4")
     tick_until(cluster, {11, 22, 33, 44}, first)
     assert fourth.manager.replicas[GROUP].replica == 4
     first.propose(put(b"b", b"2"))
@@ -114,7 +114,7 @@ def test_an_expected_node_becomes_a_learner_and_then_a_voter() -> None:
 
 def test_unexpected_node_cannot_join() -> None:
     cluster = trio()
-    arrive(cluster, 44, "n4")
+    join_machine(cluster, 44, "n4")
     cluster.tick(3)
     assert voters(cluster.machines[0], 0) == {11, 22, 33}
     assert 44 not in cluster.machines[0].manager.directory.addresses()
@@ -124,7 +124,7 @@ def test_a_learner_votes_only_when_it_is_promoted() -> None:
     cluster = trio()
     first = cluster.machines[0]
     submit(cluster, add("n4", learner=True))
-    fourth = arrive(cluster, 44, "n4")
+    fourth = join_machine(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33}
     assert configuration(first).learners == (4,)
@@ -137,7 +137,7 @@ def test_unresponsive_learner_is_not_promoted_and_status_has_reason() -> None:
     cluster = trio()
     first = cluster.machines[0]
     submit(cluster, add("n4"))
-    arrive(cluster, 44, "n4")
+    join_machine(cluster, 44, "n4")
     cluster.cut_off = {44}
     cluster.tick(3 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33}
@@ -151,7 +151,7 @@ def test_caught_up_learner_that_died_is_promoted_after_recovery() -> None:
     cluster = trio()
     first = cluster.machines[0]
     submit(cluster, add("n4", learner=True))
-    arrive(cluster, 44, "n4")
+    join_machine(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     cluster.cut_off = {44}
     cluster.tick(2 * CONFIG.election_ticks_max)
@@ -168,7 +168,7 @@ def test_removed_member_stays_removed_after_restart() -> None:
     first, _, third = cluster.machines
     assert submit(cluster, remove("n3")).HasField("done")
     tick_until(cluster, {11, 22}, first)
-    cluster.tick(PATIENCE_TICKS)
+    cluster.tick(TIMEOUT_TICKS)
     assert third.manager.was_removed
     assert 33 in first.manager.directory.catalog.roster.removed  # type: ignore[union-attr]
     third.crash()
@@ -183,11 +183,11 @@ def test_removed_member_stays_removed_after_restart() -> None:
 def test_removed_learner_is_notified() -> None:
     cluster = trio()
     submit(cluster, add("n4", learner=True))
-    fourth = arrive(cluster, 44, "n4")
+    fourth = join_machine(cluster, 44, "n4")
     cluster.tick(3 * REPORT_TICKS)
     assert fourth.manager.replicas[GROUP].consensus.role.value == "learner"
     submit(cluster, remove("n4"))
-    cluster.tick(PATIENCE_TICKS)
+    cluster.tick(TIMEOUT_TICKS)
     assert fourth.manager.was_removed
 
 
@@ -197,7 +197,7 @@ def test_the_leader_itself_can_be_removed() -> None:
     first.propose(put(b"a", b"1"))
     cluster.settle()
     submit(cluster, remove("n1"))
-    for _ in range(PATIENCE_TICKS):
+    for _ in range(TIMEOUT_TICKS):
         cluster.tick()
         if first.manager.was_removed:
             break
@@ -224,9 +224,9 @@ def test_a_dead_member_is_replaced_by_a_new_machine_of_the_same_name() -> None:
     cluster.cut_off = {33}
     first.manager.peers.discard(33)
     submit(cluster, replace("n3", "n3"))
-    arrive(cluster, 44, "n3")
+    join_machine(cluster, 44, "n3")
     tick_until(cluster, {11, 22, 44}, first)
-    cluster.tick(PATIENCE_TICKS)
+    cluster.tick(TIMEOUT_TICKS)
     assert sorted(first.manager.directory.addresses()) == [11, 22, 44]
 
 
@@ -236,8 +236,8 @@ def test_all_machines_are_replaced_one_by_one() -> None:
     cluster.settle()
     for number, (old, new) in enumerate((("n1", 44), ("n2", 55), ("n3", 66)), 4):
         submit(cluster, replace(old, f"n{number}"))
-        machine = arrive(cluster, new, f"n{number}")
-        for _ in range(PATIENCE_TICKS):
+        machine = join_machine(cluster, new, f"n{number}")
+        for _ in range(TIMEOUT_TICKS):
             cluster.tick()
             gone = [m for m in cluster.machines if m.manager.was_removed]
             if len(gone) == number - 3:
@@ -252,7 +252,7 @@ def test_all_machines_are_replaced_one_by_one() -> None:
     assert [(m.value(b"a"), m.value(b"b")) for m in survivors] == [(b"1", b"2")] * 3
 
 
-def name_replica(machine: Machine, replica: int) -> None:
+def create_orphan_replica(machine: Machine, replica: int) -> None:
     """Create `replica` on `machine` with a heartbeat from a leader whose change is then lost."""
     machine.turn(Received(11, (Envelope(GROUP, 1, replica, HeartbeatRequest(1, 0)),)))
     machine.settle()
@@ -263,8 +263,8 @@ def name_replica(machine: Machine, replica: int) -> None:
 def test_node_with_higher_replica_id_keeps_it_under_next_leader() -> None:
     cluster = trio()
     submit(cluster, add("n4"))
-    fourth = arrive(cluster, 44, "n4")
-    name_replica(fourth, 6)
+    fourth = join_machine(cluster, 44, "n4")
+    create_orphan_replica(fourth, 6)
     tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])
     assert fourth.replica.replica == 6
     assert fourth.replica.consensus.role is Role.FOLLOWER
@@ -283,7 +283,7 @@ def test_replica_unknown_to_any_leader_is_retired() -> None:
     cluster = Trio(config, 4, partitions=2, replicas=3)
     outside = next(machine for machine in cluster.machines if GROUP not in machine.manager.replicas)
     cluster.tick(3 * config.election_ticks_max)
-    name_replica(outside, 9)
+    create_orphan_replica(outside, 9)
     cluster.tick(2 * REPORT_TICKS)
     assert GROUP in outside.manager.replicas, "its leader may only be slow"
     cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + IDLE_REPORT_TICKS)
@@ -328,7 +328,7 @@ def test_two_voters_change_in_one_joint_step() -> None:
     first = cluster.machines[0]
     for name, identity in (("n4", 44), ("n5", 55)):
         submit(cluster, add(name))
-        arrive(cluster, identity, name)
+        join_machine(cluster, identity, name)
     tick_until(cluster, {11, 22, 33, 44, 55}, first)
     submit(cluster, remove("n2"))
     submit(cluster, remove("n3"))
@@ -345,6 +345,6 @@ def test_dead_node_with_open_connection_counts_as_disconnected() -> None:
     refused = submit(cluster, remove("n2"))
     assert "group 0 would have no quorum: n3 is not connected" in refused.error.message
     submit(cluster, add("n4"))
-    arrive(cluster, 44, "n4")
+    join_machine(cluster, 44, "n4")
     cluster.tick(6 * REPORT_TICKS)
     assert voters(first) == {11, 22, 33, 44}, "three of four nodes respond"

@@ -155,8 +155,8 @@ def test_joint_configuration_is_left_regardless_of_placement() -> None:
 
 
 def test_placement_without_changes_updates_version() -> None:
-    (noted,) = steps(THREE, placement(11, 22, 33, version=7))
-    assert (noted.voters, noted.version) == (THREE.voters, 7)
+    (updated,) = steps(THREE, placement(11, 22, 33, version=7))
+    assert (updated.voters, updated.version) == (THREE.voters, 7)
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -62,7 +62,7 @@ from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     Machine,
     Sent,
     alone,
@@ -505,15 +505,15 @@ def test_stall_advances_log_time_by_at_most_one_election_timeout() -> None:
     machine.sync()
     elapsed = machine.replica.machine.status().log_time - before
     assert elapsed <= CONFIG.election_timeout_ms + CONFIG.tick_ms * (CONFIG.election_ticks_max + 2)
-    machine.turn(Ticked(PLENTY), Appended(0))
+    machine.turn(Ticked(PLENTY_BYTES), Appended(0))
     with pytest.raises(AssertionError, match="went backwards"):
-        machine.manager.turn(0, [Ticked(PLENTY)])
+        machine.manager.turn(0, [Ticked(PLENTY_BYTES)])
 
 
 # --- Responses to the leader ---
 
 
-def answers_to_a_put(leader: Machine, followers: list[Machine]) -> list[Event]:
+def acknowledgements_of_put(leader: Machine, followers: list[Machine]) -> list[Event]:
     """Return the leader's events after a put: its own sync, then each follower's response."""
     leader.propose(put(b"k"))
     (write,), leader.writes = leader.writes, []
@@ -537,10 +537,10 @@ def test_put_is_answered_once_it_is_committed_and_durable_on_the_leader(
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
-    responses = answers_to_a_put(leader, followers)
+    responses = acknowledgements_of_put(leader, followers)
     replied = []
-    for place in order:
-        leader.turn(responses[place])
+    for position in order:
+        leader.turn(responses[position])
         while leader.manager.has_work:
             leader.turn()
         leader.manager.check_invariants()
@@ -556,9 +556,9 @@ def test_idle_leader_wakes_to_send_commit_index() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
-    own, first, second = answers_to_a_put(leader, followers)
+    own, first, second = acknowledgements_of_put(leader, followers)
     while leader.turn(own, first).again:
-        own = first = Ticked(PLENTY)
+        own = first = Ticked(PLENTY_BYTES)
     leader.settle()
     leader.tick()
     leader.sent = []
@@ -572,7 +572,7 @@ def test_late_response_completes_leader_transfer() -> None:
     cluster = trio()
     leader, *followers = cluster.machines
     cluster.tick(8)
-    own, first, second = answers_to_a_put(leader, followers)
+    own, first, second = acknowledgements_of_put(leader, followers)
     leader.turn(own, first)
     leader.turn(TransferRequested(GROUP, followers[1].identity))
     leader.settle()
@@ -583,7 +583,7 @@ def test_late_response_completes_leader_transfer() -> None:
 
 def test_late_response_can_commit_under_joint_configuration() -> None:
     cluster = trio(count=4)
-    leader, going, late, _ = cluster.machines
+    leader, leaving, late, _ = cluster.machines
     cluster.tick(8)
     withheld: list[Envelope] = []
 
@@ -599,7 +599,7 @@ def test_late_response_can_commit_under_joint_configuration() -> None:
     cluster.message_filter = withhold
     reconfigure(outgoing=(1, 2, 3))
     cluster.settle()
-    cluster.cut_off.add(going.identity)
+    cluster.cut_off.add(leaving.identity)
     (request,) = leader.propose(put(b"k"))
     cluster.settle()
     reconfigure(outgoing=())

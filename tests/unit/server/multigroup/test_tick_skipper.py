@@ -7,7 +7,7 @@ from kvorum_server.events import Received, Ticked
 from kvorum_server.multigroup.membership import IDLE_REPORT_TICKS, REPORT_TICKS
 from kvorum_server.multigroup.tick_skipper import is_idle
 from kvorum_server.types import CATALOG_GROUP, Envelope, HeartbeatRequest
-from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY, put, trio
+from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY_BYTES, put, trio
 
 
 def test_idle_node_sleeps_until_heartbeat_is_due() -> None:
@@ -78,7 +78,7 @@ def test_idle_ticks_advance_election_timer() -> None:
     cluster.tick(2 * REPORT_TICKS)
     before = follower.replica.consensus.elapsed
     follower.manager.skip_ticks(3)
-    follower.turn(Ticked(PLENTY))
+    follower.turn(Ticked(PLENTY_BYTES))
     assert follower.replica.consensus.elapsed == before + 4
 
 

@@ -141,7 +141,7 @@ def test_cancelled_or_disconnected_watch_gets_no_events() -> None:
     write(machine, put(b"a"))
     machine.turn(Disconnected(1), Disconnected(2))
     write(machine, put(b"a"))
-    assert {place: len(events) for place, events in machine.events_by_watch.items()} == {
+    assert {watch_key: len(events) for watch_key, events in machine.events_by_watch.items()} == {
         (1, 2): 1,
         (2, 1): 1,
     }
@@ -171,7 +171,7 @@ def test_watch_limits_are_enforced() -> None:
     for connection in (1, 2):
         for number in (1, 2, 3):
             machine.watch(number, b"a", connection=connection)
-    assert {place: error.code for place, error in machine.ended.items()} == {
+    assert {watch_key: error.code for watch_key, error in machine.ended.items()} == {
         (1, 3): wire.LIMIT_EXCEEDED,
         (2, 2): wire.BUSY,
         (2, 3): wire.BUSY,
@@ -188,25 +188,25 @@ def test_progress_covers_all_watches_of_connection() -> None:
     machine = alone()
     write(machine, put(b"x"), put(b"x"))
     machine.watch(1, b"a")
-    assert machine.marks == [(1, 3)], "a new watch reports its start revision"
+    assert machine.progress_notifications == [(1, 3)], "a new watch reports its start revision"
     write(machine, put(b"x"))
     machine.turn(WatchesRequested(1, progress=(GROUP,)))
-    assert machine.marks[1:] == [(1, 4)]
+    assert machine.progress_notifications[1:] == [(1, 4)]
     machine.turn(BackpressureOn(1))
     machine.turn(WatchesRequested(1, progress=(GROUP,)))
     write(machine, put(b"a"))
-    assert machine.marks[2:] == []
+    assert machine.progress_notifications[2:] == []
     machine.turn(BackpressureOff(1))
-    assert machine.marks[2:] == [(1, 5)]
+    assert machine.progress_notifications[2:] == [(1, 5)]
 
 
 def test_lagging_watch_gets_progress_after_catching_up() -> None:
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"a")] * 20)
     machine.watch(1, b"a", since=2)
-    assert machine.marks == []
+    assert machine.progress_notifications == []
     machine.finish()
-    assert machine.marks == [(1, 21)]
+    assert machine.progress_notifications == [(1, 21)]
     assert len(machine.received(1)) == 20
 
 
@@ -215,11 +215,11 @@ def test_progress_request_is_answered_while_lagging() -> None:
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
     machine.turn(WatchesRequested(1, progress=(GROUP,)))
-    ((connection, revision),) = machine.marks
+    ((connection, revision),) = machine.progress_notifications
     assert connection == 1
     assert 2 < revision < 21
     machine.finish()
-    assert machine.marks[1:] == [(1, 21)]
+    assert machine.progress_notifications[1:] == [(1, 21)]
 
 
 def test_progress_of_lagging_watch_excludes_newer_watch() -> None:
@@ -239,9 +239,9 @@ def test_progress_of_lagging_watch_excludes_newer_watch() -> None:
 def test_progress_is_sent_periodically() -> None:
     machine = alone(dataclasses.replace(CONFIG, watch_progress_interval_ms=1000))
     machine.watch(1, b"a")
-    machine.marks.clear()
+    machine.progress_notifications.clear()
     machine.tick(4000 // CONFIG.tick_ms)
-    assert machine.marks == [(1, 1)] * 4
+    assert machine.progress_notifications == [(1, 1)] * 4
 
 
 def test_compaction_sends_progress_to_idle_watch() -> None:
@@ -249,9 +249,9 @@ def test_compaction_sends_progress_to_idle_watch() -> None:
     machine = alone()
     machine.watch(1, b"a")
     write(machine, put(b"a"), put(b"x"))
-    machine.marks.clear()
+    machine.progress_notifications.clear()
     write(machine, compact(3))
-    assert machine.marks == [(1, 3)]
+    assert machine.progress_notifications == [(1, 3)]
 
 
 # --- Snapshots and loss of state ---
@@ -332,7 +332,7 @@ def test_resumed_watches_share_history_reads() -> None:
     )
     machine.turn(WatchesRequested(1, created))
     turns = machine.finish()
-    assert machine.marks == [(1, 1001)]
+    assert machine.progress_notifications == [(1, 1001)]
     assert machine.counting_engine.event_rows_read < 2000, (
         "separate reads would need half a million rows"
     )

@@ -7,10 +7,10 @@ from kvorum_server.storage.record import ReplicaRetired
 
 def outbox(*, records: int, held: int) -> Outbox:
     """Return an outbox with `records` records and a held message whose term is `held`."""
-    made = Outbox()
-    made.records = [ReplicaRetired(1, number + 1) for number in range(records)]
-    made.held = [SendAfterSync(1, 1, held, (0, 0), [])] if held else []
-    return made
+    result = Outbox()
+    result.records = [ReplicaRetired(1, number + 1) for number in range(records)]
+    result.held = [SendAfterSync(1, 1, held, (0, 0), [])] if held else []
+    return result
 
 
 def test_writes_are_numbered_and_confirmed_in_order() -> None:

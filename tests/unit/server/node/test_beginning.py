@@ -100,7 +100,7 @@ def test_restart_with_same_or_omitted_options_is_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("listen", "address", "is_odd"),
+    ("listen", "address", "expects_warning"),
     [
         ("10.0.0.2:7400", "10.0.0.1:7400", True),
         ("10.0.0.1:7500", "10.0.0.1:7400", False),
@@ -109,8 +109,8 @@ def test_restart_with_same_or_omitted_options_is_accepted() -> None:
     ],
 )
 def test_listen_host_different_from_advertised_host_warns(
-    listen: str, address: str, is_odd: bool
+    listen: str, address: str, expects_warning: bool
 ) -> None:
     warning = address_warning(config_with(listen=listen), address)
-    assert (f"start it with --advertise {listen}" in (warning or "")) is is_odd
-    assert bool(warning) is is_odd
+    assert (f"start it with --advertise {listen}" in (warning or "")) is expects_warning
+    assert bool(warning) is expects_warning

@@ -5,7 +5,7 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, trio
 from tests.unit.server.peers.test_peer_streams import Node
 
-PATIENCE_SECONDS = GRACE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_ms / 1000
+GRACE_SECONDS = GRACE_TIMEOUTS * CONFIG.election_ticks_max * CONFIG.tick_ms / 1000
 
 
 class Log:
@@ -22,7 +22,7 @@ class Log:
     warning = error = info
 
 
-class Watched:
+class PolledFollower:
     """A follower with two groups that is polled frequently."""
 
     def __init__(self) -> None:
@@ -32,9 +32,9 @@ class Watched:
         peers = Node(identity=self.machine.identity).streams
         self._leaderless = LeaderlessGroups(self.machine.manager, peers, self.log)
 
-    def led(self, group: GroupId, *, by: int | None) -> None:
+    def set_leader(self, group: GroupId, *, leader: int | None) -> None:
         """Set the leader of `group` as known to this node."""
-        self.machine.manager.replicas[group].consensus.leader = by
+        self.machine.manager.replicas[group].consensus.leader = leader
 
     def pass_time(self, seconds: float) -> list[str]:
         """Advance the clock and return the lines logged meanwhile."""
@@ -42,38 +42,38 @@ class Watched:
         end = self.now + seconds
         while self.now < end:
             self._leaderless.check(self.now)
-            self.now += PATIENCE_SECONDS / 4
+            self.now += GRACE_SECONDS / 4
         return self.log.lines
 
 
 def test_quick_leader_change_is_not_logged() -> None:
-    watched = Watched()
+    follower = PolledFollower()
     for leader in (None, 3, None, 1):
-        watched.led(GROUP, by=leader)
-        assert watched.pass_time(PATIENCE_SECONDS / 2) == []
+        follower.set_leader(GROUP, leader=leader)
+        assert follower.pass_time(GRACE_SECONDS / 2) == []
 
 
 def test_leaderless_groups_are_logged_once_a_minute_and_on_recovery() -> None:
-    watched = Watched()
-    watched.led(GROUP, by=None)
-    (warning,) = watched.pass_time(REPEAT_SECONDS / 2)
+    follower = PolledFollower()
+    follower.set_leader(GROUP, leader=None)
+    (warning,) = follower.pass_time(REPEAT_SECONDS / 2)
     assert warning.startswith(f"no leader groups={GROUP} for_seconds=")
     assert warning.endswith("not_connected=n1, n3")
-    watched.led(CATALOG_GROUP, by=None)
-    (warning,) = watched.pass_time(REPEAT_SECONDS)
+    follower.set_leader(CATALOG_GROUP, leader=None)
+    (warning,) = follower.pass_time(REPEAT_SECONDS)
     assert f"groups={CATALOG_GROUP}, {GROUP} " in warning
-    watched.led(CATALOG_GROUP, by=1)
-    assert watched.pass_time(PATIENCE_SECONDS) == [], "one group still has no leader"
-    watched.led(GROUP, by=1)
-    assert watched.pass_time(PATIENCE_SECONDS) == ["all groups have a leader again"]
+    follower.set_leader(CATALOG_GROUP, leader=1)
+    assert follower.pass_time(GRACE_SECONDS) == [], "one group still has no leader"
+    follower.set_leader(GROUP, leader=1)
+    assert follower.pass_time(GRACE_SECONDS) == ["all groups have a leader again"]
 
 
 def test_flapping_quorum_does_not_flood_log() -> None:
-    watched = Watched()
+    follower = PolledFollower()
     logged = []
-    end = watched.now + REPEAT_SECONDS / 2
-    while watched.now < end:
+    end = follower.now + REPEAT_SECONDS / 2
+    while follower.now < end:
         for leader in (None, 1):
-            watched.led(GROUP, by=leader)
-            logged += watched.pass_time(2 * PATIENCE_SECONDS)
+            follower.set_leader(GROUP, leader=leader)
+            logged += follower.pass_time(2 * GRACE_SECONDS)
     assert len(logged) == 2

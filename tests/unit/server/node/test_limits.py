@@ -78,8 +78,8 @@ def test_the_largest_append_fits_into_a_frame(payload_bytes: int) -> None:
     config, _ = make_consistent(Config(append_bytes_max=HUGE, entry_bytes_max=HUGE))
     count = config.append_bytes_max // (payload_bytes + ENTRY_OVERHEAD_BYTES)
     entries = tuple(
-        Entry(LATE - count + place, LATE, EntryKind.COMMANDS, LATE, 1, bytes(payload_bytes))
-        for place in range(count)
+        Entry(LATE - count + position, LATE, EntryKind.COMMANDS, LATE, 1, bytes(payload_bytes))
+        for position in range(count)
     )
     large = Entry(LATE, LATE, EntryKind.COMMANDS, LATE, 1, bytes(config.entry_bytes_max))
     for sent in (entries, (large,)):
@@ -135,12 +135,14 @@ def test_longest_lease_expiry_fits_into_its_row() -> None:
 
 
 @given(st.integers(1, 2**70), st.integers(1, 2**40), st.integers(1, 2**40))
-def test_the_election_timeout_fits_into_the_status(tick_ms: int, beat: int, more: int) -> None:
-    ticks = 2 * beat + more
+def test_the_election_timeout_fits_into_the_status(
+    tick_ms: int, heartbeat_ticks: int, more: int
+) -> None:
+    ticks = 2 * heartbeat_ticks + more
     config, _ = make_consistent(
         Config(
             tick_ms=tick_ms,
-            heartbeat_ticks=beat,
+            heartbeat_ticks=heartbeat_ticks,
             election_ticks_min=ticks,
             election_ticks_max=ticks + 1,
         )

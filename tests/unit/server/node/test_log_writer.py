@@ -12,7 +12,7 @@ from tests.simulator.world.disk import SimulatedDisk
 SEGMENT_BYTES = 4096
 
 
-class Shell:
+class WriterHarness:
     """A log writer on a simulated disk; the test completes its syncs."""
 
     def __init__(self) -> None:
@@ -48,40 +48,40 @@ class Shell:
 
 
 def test_writes_during_sync_share_next_sync() -> None:
-    shell = Shell()
-    shell.put(4)
-    shell.sync()
-    assert shell.appended == [1]
-    shell.sync()
-    assert shell.appended == [1, 4]
-    assert not shell.syncs
+    harness = WriterHarness()
+    harness.put(4)
+    harness.sync()
+    assert harness.appended == [1]
+    harness.sync()
+    assert harness.appended == [1, 4]
+    assert not harness.syncs
 
 
 def test_full_disk_delays_writes_without_loss() -> None:
-    shell = Shell()
-    shell.disk.capacity_bytes = 0
-    while not shell.full:
-        shell.put(3)
-        while shell.syncs:
-            shell.sync()
-    assert shell.appended[-1] < shell.last
-    shell.writer.tick(0.0)
-    assert not shell.syncs
-    shell.disk.capacity_bytes = 1 << 30
-    shell.writer.tick(0.0)
-    shell.sync()
-    assert shell.appended[-1] == shell.last
+    harness = WriterHarness()
+    harness.disk.capacity_bytes = 0
+    while not harness.full:
+        harness.put(3)
+        while harness.syncs:
+            harness.sync()
+    assert harness.appended[-1] < harness.last
+    harness.writer.tick(0.0)
+    assert not harness.syncs
+    harness.disk.capacity_bytes = 1 << 30
+    harness.writer.tick(0.0)
+    harness.sync()
+    assert harness.appended[-1] == harness.last
 
 
 def test_idle_writer_writes_durability_claim() -> None:
-    shell = Shell()
-    shell.put()
-    shell.sync()
-    shell.writer.tick(1.0)
-    shell.writer.tick(1.04)
-    assert not shell.syncs
-    shell.writer.tick(1.05)
-    shell.sync()
-    assert shell.appended == [1]
-    shell.writer.tick(2.0)
-    assert not shell.syncs, "no new write needs a durability claim"
+    harness = WriterHarness()
+    harness.put()
+    harness.sync()
+    harness.writer.tick(1.0)
+    harness.writer.tick(1.04)
+    assert not harness.syncs
+    harness.writer.tick(1.05)
+    harness.sync()
+    assert harness.appended == [1]
+    harness.writer.tick(2.0)
+    assert not harness.syncs, "no new write needs a durability claim"

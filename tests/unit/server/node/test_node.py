@@ -49,14 +49,14 @@ async def leads(node: Node) -> None:
 async def running(config: Config, scenario: Callable[[Node], Awaitable[None]]) -> int:
     """Run a node, call `scenario` once it is the leader, and return the exit code."""
     node = Node(config)
-    life = asyncio.create_task(node.run())
+    task = asyncio.create_task(node.run())
     try:
         await leads(node)
         await scenario(node)
     finally:
         if not node._stopped.done():
             node.begin_stop()
-        code = await life
+        code = await task
     return code
 
 

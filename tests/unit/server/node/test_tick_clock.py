@@ -5,7 +5,14 @@ from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Received, Ticked
 from kvorum_server.node.tick_clock import TickClock
 from kvorum_server.types import HeartbeatRequest
-from tests.unit.server.multigroup.manager_setup import CONFIG, PLENTY, Machine, Trio, get, trio
+from tests.unit.server.multigroup.manager_setup import (
+    CONFIG,
+    PLENTY_BYTES,
+    Machine,
+    Trio,
+    get,
+    trio,
+)
 
 TICK = 0.025
 STALL = 0.25
@@ -15,12 +22,12 @@ def tick_clock(now: float = 0.0) -> TickClock:
     return TickClock(tick_seconds=TICK, stall_seconds=STALL, now=now)
 
 
-def live(ticks: TickClock, until: float, stops: dict[float, float]) -> list[float]:
-    """Return the times of counted ticks; `stops` maps the start of each stall to its end."""
+def run_clock(ticks: TickClock, until: float, stalls: dict[float, float]) -> list[float]:
+    """Return the times of counted ticks; `stalls` maps the start of each stall to its end."""
     counted = []
     now = ticks.next_at
     while now < until:
-        for begin, end in stops.items():
+        for begin, end in stalls.items():
             if begin <= now < end:
                 now = end
         if ticks.tick(now):
@@ -30,7 +37,7 @@ def live(ticks: TickClock, until: float, stops: dict[float, float]) -> list[floa
 
 
 def test_ticks_follow_interval() -> None:
-    counted = live(tick_clock(), 1.0, {})
+    counted = run_clock(tick_clock(), 1.0, {})
     assert len(counted) == 40
     assert counted[3] == 3 * TICK
 
@@ -45,7 +52,7 @@ def test_slightly_late_tick_is_caught_up_once() -> None:
 
 
 def test_first_tick_after_stall_waits_full_interval() -> None:
-    counted = live(tick_clock(), 3.0, {1.0: 2.5})
+    counted = run_clock(tick_clock(), 3.0, {1.0: 2.5})
     after = [now for now in counted if now > 1.0]
     assert after[0] >= 2.5 + TICK
     assert after[1] - after[0] >= TICK * 0.99
@@ -63,7 +70,7 @@ def test_worst_lag_is_kept_temporarily() -> None:
     for now in (0.0, 1.0):
         ticks.tick(now)
     assert ticks.worst_lag_seconds == 1.0 - TICK
-    live(ticks, 20.0, {})
+    run_clock(ticks, 20.0, {})
     assert ticks.worst_lag_seconds < TICK
 
 
@@ -85,14 +92,14 @@ def test_stalled_follower_receives_heartbeat_before_campaigning() -> None:
     leader, follower, other = cluster.machines
     term = term_of(cluster)
     for _ in range(CONFIG.election_ticks_min - 2):  # just before the election timeout
-        follower.turn(Ticked(PLENTY))
+        follower.turn(Ticked(PLENTY_BYTES))
     stall(follower, 5.0)
     for machine in (leader, other):
         machine.now = follower.now
     leader.tick(CONFIG.heartbeat_ticks)
     waiting = [e for target, e in leader.sent if target == follower.identity]
     assert any(isinstance(e.message, HeartbeatRequest) for e in waiting)
-    follower.turn(Received(leader.identity, tuple(waiting)), Ticked(PLENTY))
+    follower.turn(Received(leader.identity, tuple(waiting)), Ticked(PLENTY_BYTES))
     cluster.tick(CONFIG.election_ticks_max)
     assert follower.replica.consensus.role is Role.FOLLOWER
     assert leader.is_leader()

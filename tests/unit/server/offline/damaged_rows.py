@@ -40,7 +40,7 @@ def newest_row(engine: RocksEngine, space: int, table: Table) -> tuple[bytes, by
     return next(engine.scan(prefix, prefix + b"\xff" * 64, reverse=True))
 
 
-def another_value(engine: RocksEngine, space: int) -> Rows:
+def changed_value(engine: RocksEngine, space: int) -> Rows:
     key, version = newest_row(engine, space, Table.CURRENT)
     return {key: version[:-1] + b"?"}
 
@@ -81,7 +81,7 @@ def short_event(engine: RocksEngine, space: int) -> Rows:
     return {key: row[:-1]}
 
 
-def event_of_the_future(engine: RocksEngine, space: int) -> Rows:
+def future_event(engine: RocksEngine, space: int) -> Rows:
     _, row = newest_row(engine, space, Table.EVENT)
     return {table_prefix(space, Table.EVENT) + EVENT_KEY.pack(1 << 40, 0): row}
 
@@ -102,7 +102,7 @@ def unknown_history(engine: RocksEngine, space: int) -> Rows:
     return {key: b"\x09"}
 
 
-def session_of_the_future(engine: RocksEngine, space: int) -> Rows:
+def future_session(engine: RocksEngine, space: int) -> Rows:
     key, row = first_row(engine, space, Table.SESSION)
     identity, _ = SESSION_KEY.unpack(key[5:])
     return {key[:5] + SESSION_KEY.pack(identity, 1 << 40): row}
@@ -124,7 +124,7 @@ def lost_lease(engine: RocksEngine, space: int) -> Rows:
     return {key: None}
 
 
-def lease_of_the_future(engine: RocksEngine, space: int) -> Rows:
+def future_lease(engine: RocksEngine, space: int) -> Rows:
     key, _ = first_row(engine, space, Table.LEASE)
     return {key: LEASE_ROW.pack(60_000, 1 << 40, False, False)}
 
@@ -144,16 +144,16 @@ def prepared_in_the_future(engine: RocksEngine, space: int) -> Rows:
     return {table_prefix(space, Table.PREPARED) + b"t" * 16: row}
 
 
-def prepared_without_a_transaction(engine: RocksEngine, space: int) -> Rows:
+def unparsable_prepare(engine: RocksEngine, space: int) -> Rows:
     return {table_prefix(space, Table.PREPARED) + b"t" * 16: PREPARED_ROW.pack(1) + b"?"}
 
 
-def phase_of_the_future(engine: RocksEngine, space: int) -> Rows:
+def future_phase(engine: RocksEngine, space: int) -> Rows:
     phase = wire.Phase(transaction=wire.TransactionId(number=b"t" * 16), since=1 << 40)
     return {table_prefix(space, Table.PHASE) + b"t" * 16: phase.SerializeToString()}
 
 
-def phase_of_nothing(engine: RocksEngine, space: int) -> Rows:
+def phase_without_prepare(engine: RocksEngine, space: int) -> Rows:
     phase = wire.Phase(transaction=wire.TransactionId(number=b"t" * 16))
     return {table_prefix(space, Table.PHASE) + b"t" * 16: phase.SerializeToString()}
 
@@ -163,17 +163,17 @@ def decided_in_the_future(engine: RocksEngine, space: int) -> Rows:
     return {key: DECIDED_ROW.pack(wire.COMMITTED, 1 << 40, GROUP)}
 
 
-def decided_to_wait(engine: RocksEngine, space: int) -> Rows:
+def pending_decision(engine: RocksEngine, space: int) -> Rows:
     key = table_prefix(space, Table.DECIDED) + DECIDED_KEY.pack(5, b"t" * 16)
     return {key: DECIDED_ROW.pack(wire.PENDING, 1, GROUP)}
 
 
-def request_of_the_future(engine: RocksEngine, space: int) -> Rows:
+def future_request(engine: RocksEngine, space: int) -> Rows:
     key = table_prefix(space, Table.REQUEST) + REQUEST_PERIOD.pack(1 << 40) + b"r"
     return {key: b"d" * 16 + wire.Result().SerializeToString()}
 
 
-def request_without_an_answer(engine: RocksEngine, space: int) -> Rows:
+def unparsable_request_result(engine: RocksEngine, space: int) -> Rows:
     key = table_prefix(space, Table.REQUEST) + REQUEST_PERIOD.pack(0) + b"r"
     return {key: b"d" * 16 + b"?"}
 
@@ -204,7 +204,7 @@ def unknown_table(engine: RocksEngine, space: int) -> Rows:
 
 
 DAMAGES: tuple[tuple[Damage, str], ...] = (
-    (another_value, "at revision 51, but the change event of that revision is missing"),
+    (changed_value, "at revision 51, but the change event of that revision is missing"),
     (lost_key, "but that version of the key is missing from storage"),
     (short_version, "the current row has an invalid length"),
     (lost_large_value, "the key's metadata is stored, but its value is missing"),
@@ -212,24 +212,24 @@ DAMAGES: tuple[tuple[Damage, str], ...] = (
     (future_version, "in a group whose current revision is"),
     (lost_event, "is missing or has a different key or value"),
     (short_event, "a stored change event is truncated"),
-    (event_of_the_future, "the group is only at revision"),
+    (future_event, "the group is only at revision"),
     (lost_history, "but that version of the key is missing from storage"),
     (unknown_history, "unknown type code 9"),
-    (session_of_the_future, "but the replica has applied only up to entry"),
+    (future_session, "but the replica has applied only up to entry"),
     (session_used_before_it_was_opened, "log entry 0, before it was opened at entry"),
     (long_session, "the stored client session has an invalid length"),
     (lost_lease, "to lease 5 is malformed, or the lease itself is missing"),
-    (lease_of_the_future, "deadline (1099511627776) must be at most"),
+    (future_lease, "deadline (1099511627776) must be at most"),
     (key_without_its_lease, "lease 5, but is missing from that lease's list"),
     (lease_of_another_key, "lease 5 lists a key as attached, but"),
     (prepared_in_the_future, "timestamp (1099511627776 ms)"),
-    (prepared_without_a_transaction, "does not parse as a Prepare"),
-    (phase_of_the_future, "timestamp (1099511627776 ms)"),
-    (phase_of_nothing, "is not prepared"),
+    (unparsable_prepare, "does not parse as a Prepare"),
+    (future_phase, "timestamp (1099511627776 ms)"),
+    (phase_without_prepare, "is not prepared"),
     (decided_in_the_future, "transaction has a timestamp in the future: 1099511627776 ms"),
-    (decided_to_wait, "invalid outcome code (0)"),
-    (request_of_the_future, "dated at least 1099511627776 ms, which is later than"),
-    (request_without_an_answer, "does not parse as a Result"),
+    (pending_decision, "invalid outcome code (0)"),
+    (future_request, "dated at least 1099511627776 ms, which is later than"),
+    (unparsable_request_result, "does not parse as a Result"),
     (state_ahead_of_the_log, "the log requires an entry from"),
     (state_of_another_term, "was applied with term 2"),
     (lost_meta, "the meta row is missing, but the log records"),

@@ -27,7 +27,7 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, Entry, EntryKind, 
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     bootstrap_record,
     encoded,
 )
@@ -93,7 +93,7 @@ class DiskNode:
     def tick(self) -> None:
         """Advance the clock by one tick."""
         self.now += self.config.tick_ms
-        self.turn(Ticked(PLENTY))
+        self.turn(Ticked(PLENTY_BYTES))
 
     def submit(self, *submissions: wire.Submission) -> list[wire.Result]:
         """Submit commands to the partition as one entry and return their results."""

@@ -239,9 +239,9 @@ def test_clock_behind_does_not_lower_revisions(tmp_path: Path) -> None:
 
 def test_transactions_with_lost_partition_are_listed_and_resolved(tmp_path: Path) -> None:
     """One awaits the decision of a lost partition; another committed with a lost participant."""
-    waits = wire.TransactionId(number=b"w" * 16, primary=LOST, not_after=9_000)
+    in_doubt = wire.TransactionId(number=b"w" * 16, primary=LOST, not_after=9_000)
     prepare = wire.Prepare(
-        transaction=waits,
+        transaction=in_doubt,
         part=wire.TransactionPart(writes=[wire.Operation(put=wire.Put(key=b"locked", value=b"1"))]),
     )
     done = wire.TransactionId(number=b"d" * 16, primary=GROUP, not_after=5_000)
@@ -252,7 +252,9 @@ def test_transactions_with_lost_partition_are_listed_and_resolved(tmp_path: Path
         partitions=2,
     )
     warning = recovered(tmp_path)
-    assert f"transaction {waits.number.hex()}-2-9000: its outcome was lost with group 2" in warning
+    assert (
+        f"transaction {in_doubt.number.hex()}-2-9000: its outcome was lost with group 2" in warning
+    )
     committed = f"transaction {done.number.hex()}-1-5000: it was committed, but its writes in group"
     assert committed in warning
     node = DiskNode(tmp_path)

@@ -57,7 +57,7 @@ def stopped(tmp_path: Path) -> Path:
     return data
 
 
-def place_of(data: Path, key: bytes) -> int:
+def entry_index_of(data: Path, key: bytes) -> int:
     """Return the index of the entry that puts `key`."""
     report = verify(data, lambda what, done, count: None)
     for index in range(report.groups[GROUP].log_first, report.groups[GROUP].log_last + 1):
@@ -67,7 +67,7 @@ def place_of(data: Path, key: bytes) -> int:
 
 
 def test_a_skipped_entry_is_applied_as_an_empty_one(stopped: Path) -> None:
-    index = place_of(stopped, b"b")
+    index = entry_index_of(stopped, b"b")
     skip_entry(stopped, EntryName(GROUP, index, checksum_shown(stopped, index)))
     assert verify(stopped, lambda what, done, count: None).groups[GROUP].skipped == [index]
     node = DiskNode(stopped)
@@ -84,10 +84,12 @@ def test_a_skipped_entry_is_applied_as_an_empty_one(stopped: Path) -> None:
 
 def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
     """The partition may move to another node before the next regular checkpoint."""
-    patient = Config(segment_bytes=16 * KIB, checkpoint_entries=10_000, log_tail_entries=1000)
-    index = place_of(stopped, b"b")
+    rare_checkpoints = Config(
+        segment_bytes=16 * KIB, checkpoint_entries=10_000, log_tail_entries=1000
+    )
+    index = entry_index_of(stopped, b"b")
     skip_entry(stopped, EntryName(GROUP, index, checksum_shown(stopped, index)))
-    node = DiskNode(stopped, patient)
+    node = DiskNode(stopped, rare_checkpoints)
     node.lead()
     node.tick()
     node.tick()
@@ -99,7 +101,7 @@ def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
 
 def test_an_entry_with_another_checksum_is_not_skipped(stopped: Path) -> None:
     before = fingerprint(stopped)
-    index = place_of(stopped, b"b")
+    index = entry_index_of(stopped, b"b")
     with pytest.raises(
         ToolError, match=r"has checksum [0-9a-f]{8} on this node, but you gave 00000001"
     ):
@@ -108,7 +110,7 @@ def test_an_entry_with_another_checksum_is_not_skipped(stopped: Path) -> None:
 
 
 def test_an_entry_that_is_applied_is_not_skipped(stopped: Path) -> None:
-    index = place_of(stopped, b"b")
+    index = entry_index_of(stopped, b"b")
     node = DiskNode(stopped)
     node.lead()
     node.stop()
@@ -133,19 +135,19 @@ def test_an_entry_of_a_later_level_needs_an_upgrade(tmp_path: Path) -> None:
         skip_entry(tmp_path, EntryName(GROUP, 1, entry_checksum(later)))
 
 
-@pytest.mark.parametrize("is_the_one", [True, False])
+@pytest.mark.parametrize("checksum_matches", [True, False])
 def test_skip_of_future_entry_applies_only_if_checksum_matches(
-    tmp_path: Path, is_the_one: bool
+    tmp_path: Path, checksum_matches: bool
 ) -> None:
     log = [entry(1, put(b"a")), entry(2, put(b"b"))]
     survivor(tmp_path, log[:1], members=(IDENTITY,))
-    named = log[1] if is_the_one else entry(2, put(b"something else"))
+    named = log[1] if checksum_matches else entry(2, put(b"something else"))
     skip_entry(tmp_path, EntryName(GROUP, 2, entry_checksum(named)))
     write_member_log(tmp_path, [EntriesAppended(GROUP, 1, (log[1],))], members=(IDENTITY,))
     node = DiskNode(tmp_path)
     node.lead()
     assert value(node, b"a") == b"v"
-    assert value(node, b"b") == (None if is_the_one else b"v")
+    assert value(node, b"b") == (None if checksum_matches else b"v")
     node.stop()
 
 

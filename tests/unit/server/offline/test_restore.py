@@ -81,9 +81,9 @@ def file_of(
         writer.group(group)
         for lease in leases:
             writer.leases(1, encode_lease(*lease))
-        its_items = items if group is groups[0] else _with_prefix(items, prefix)
+        group_items = items if group is groups[0] else _with_prefix(items, prefix)
         for first in range(0, len(items), 3):
-            block = its_items[first : first + 3]
+            block = group_items[first : first + 3]
             writer.items(len(block), b"".join(encode_item(*item) for item in block))
     writer.finish()
     path.write_bytes(opened.getvalue())
@@ -94,7 +94,7 @@ def _with_prefix(items: Sequence[BackupItem], prefix: bytes) -> Sequence[BackupI
     return [item._replace(key=prefix + item.key) for item in items]
 
 
-def wanted(directory: Path, name: str = "n1", **changes: object) -> Restore:
+def restore_options(directory: Path, name: str = "n1", **changes: object) -> Restore:
     values: dict[str, object] = {
         "file": directory / "a.kvb",
         "data": directory / name,
@@ -106,7 +106,7 @@ def wanted(directory: Path, name: str = "n1", **changes: object) -> Restore:
     return Restore(**(values | changes))  # type: ignore[arg-type]
 
 
-def quiet(items: int, read_bytes: int) -> None:
+def ignore_progress(items: int, read_bytes: int) -> None:
     """Ignore progress reports."""
 
 
@@ -140,7 +140,9 @@ def bootstrap_record(data: Path) -> Bootstrap:
 
 def test_restored_nodes_form_one_cluster_with_all_items(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    report = [restore(wanted(tmp_path, name), quiet) for name in ("n1", "n2", "n3")]
+    report = [
+        restore(restore_options(tmp_path, name), ignore_progress) for name in ("n1", "n2", "n3")
+    ]
     assert len({answer["cluster_id"] for answer in report}) == 1
     certificates = [bootstrap_record(tmp_path / name) for name in ("n1", "n2", "n3")]
     assert certificates[0] == certificates[1] == certificates[2]
@@ -161,7 +163,7 @@ def test_restored_nodes_form_one_cluster_with_all_items(tmp_path: Path) -> None:
 
 def test_the_new_cluster_has_another_id_and_the_old_settings(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    restore(wanted(tmp_path), quiet)
+    restore(restore_options(tmp_path), ignore_progress)
     record = bootstrap_record(tmp_path / "n1")
     assert record.cluster_id != b"old" * 5
     assert len(record.cluster_id) == 16
@@ -184,24 +186,24 @@ def test_different_restore_options_give_different_clusters(
     tmp_path: Path, changes: dict[str, object]
 ) -> None:
     file_of(tmp_path / "a.kvb")
-    one = restore(wanted(tmp_path), quiet)
+    one = restore(restore_options(tmp_path), ignore_progress)
     changed = {"data": tmp_path / "other", **changes}
-    other = restore(dataclasses.replace(wanted(tmp_path), **changed), quiet)  # type: ignore[arg-type]
+    other = restore(dataclasses.replace(restore_options(tmp_path), **changed), ignore_progress)  # type: ignore[arg-type]
     assert one["cluster_id"] != other["cluster_id"]
     assert one["identity"] != other["identity"]
 
 
 def test_different_backup_files_give_different_clusters(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    one = restore(wanted(tmp_path), quiet)
+    one = restore(restore_options(tmp_path), ignore_progress)
     file_of(tmp_path / "a.kvb", ITEMS[:9])
-    other = restore(wanted(tmp_path, data=tmp_path / "other"), quiet)
+    other = restore(restore_options(tmp_path, data=tmp_path / "other"), ignore_progress)
     assert one["cluster_id"] != other["cluster_id"]
 
 
 def test_a_node_without_a_replica_of_the_partition_gets_the_catalog_only(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    report = restore(wanted(tmp_path, "n3", replicas=2), quiet)
+    report = restore(restore_options(tmp_path, "n3", replicas=2), ignore_progress)
     assert (report["items"], report["file_items"]) == (0, len(ITEMS))
     recovered, manager, _ = opened(tmp_path / "n3")
     assert list(recovered.replicas) == [0]
@@ -211,7 +213,7 @@ def test_a_node_without_a_replica_of_the_partition_gets_the_catalog_only(tmp_pat
 def test_several_partitions_keep_their_number(tmp_path: Path) -> None:
     second = BackupGroup(group=2, revision=500, index=600, term=2)
     file_of(tmp_path / "a.kvb", partitions=2, groups=(GROUP, second))
-    report = restore(wanted(tmp_path, revision_bump=1000), quiet)
+    report = restore(restore_options(tmp_path, revision_bump=1000), ignore_progress)
     assert report["items"] == 20
     assert report["revisions"] == {"1": 1011, "2": 1500}
     assert bootstrap_record(tmp_path / "n1").partitions == 2
@@ -219,9 +221,11 @@ def test_several_partitions_keep_their_number(tmp_path: Path) -> None:
 
 def test_revisions_may_begin_above_those_of_an_earlier_restore(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
-    report = restore(wanted(tmp_path, revision_min=10**15), quiet)
+    report = restore(restore_options(tmp_path, revision_min=10**15), ignore_progress)
     assert report["revisions"] == {"1": 10**15}
-    lower = restore(wanted(tmp_path, revision_min=5, data=tmp_path / "lower"), quiet)
+    lower = restore(
+        restore_options(tmp_path, revision_min=5, data=tmp_path / "lower"), ignore_progress
+    )
     assert lower["revisions"] == {"1": GROUP.revision + REVISION_BUMP_DEFAULT}
 
 
@@ -232,17 +236,17 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
     second = BackupGroup(group=2, revision=500, index=600, term=2)
     groups = (GROUP, second)
     file_of(tmp_path / "a.kvb", items, partitions=2, groups=groups, leases=leases, prefix=b"other ")
-    report = restore(wanted(tmp_path, partitions=3, revision_bump=1000), quiet)
+    report = restore(restore_options(tmp_path, partitions=3, revision_bump=1000), ignore_progress)
     assert report["items"] == 20
     assert report["revisions"] == {"1": 1500, "2": 1500, "3": 1500}
     assert bootstrap_record(tmp_path / "n1").partitions == 3
     found: list[BackupItem] = []
     for group in (1, 2, 3):
-        _, _, here = opened(tmp_path / "n1", group)
+        _, _, group_items = opened(tmp_path / "n1", group)
         tokens = TokenRange.of_partition(group - 1, 3)
-        assert here, "every partition gets some of the twenty keys"
-        assert all(tokens.holds(item.key) for item in here)
-        found += here
+        assert group_items, "every partition gets some of the twenty keys"
+        assert all(tokens.holds(item.key) for item in group_items)
+        found += group_items
     expected = {item.key: item.value for item in (*items, *_with_prefix(items, b"other "))}
     assert {item.key: item.value for item in found} == expected
     leased = {item.lease for item in found if item.lease}
@@ -252,7 +256,7 @@ def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
 
 def test_an_empty_cluster_can_be_restored(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", [], groups=(BackupGroup(group=1, revision=1),))
-    assert restore(wanted(tmp_path), quiet)["items"] == 0
+    assert restore(restore_options(tmp_path), ignore_progress)["items"] == 0
     _, manager, items = opened(tmp_path / "n1")
     assert items == []
     assert manager.replicas[1].machine.status().revision == 1_000_000_001
@@ -261,7 +265,7 @@ def test_an_empty_cluster_can_be_restored(tmp_path: Path) -> None:
 # --- Atomicity ---
 
 
-def left_in(directory: Path) -> list[str]:
+def leftover_files(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir() if path.name != "a.kvb")
 
 
@@ -272,8 +276,8 @@ def test_corrupt_file_leaves_nothing_behind(tmp_path: Path) -> None:
         damaged[offset] ^= 1
         (tmp_path / "a.kvb").write_bytes(bytes(damaged))
         with pytest.raises(CorruptBackup, match=r"a\.kvb is corrupt at byte \d+"):
-            restore(wanted(tmp_path), quiet)
-        assert left_in(tmp_path) == []
+            restore(restore_options(tmp_path), ignore_progress)
+        assert leftover_files(tmp_path) == []
 
 
 def test_incomplete_restore_uses_staging_directory(
@@ -286,13 +290,13 @@ def test_incomplete_restore_uses_staging_directory(
     def interrupt(items: int, read_bytes: int) -> None:
         assert items > 0
         assert read_bytes > 4_000_000
-        seen.append(left_in(tmp_path))
+        seen.append(leftover_files(tmp_path))
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        restore(wanted(tmp_path), interrupt)
+        restore(restore_options(tmp_path), interrupt)
     assert seen == [[f"n1{STAGING_SUFFIX}"]]
-    assert left_in(tmp_path) == []
+    assert leftover_files(tmp_path) == []
 
 
 @pytest.mark.parametrize(
@@ -319,8 +323,8 @@ def test_inconsistent_backup_leaves_nothing_behind(
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
     with pytest.raises(CorruptBackup, match=reason):
-        restore(wanted(tmp_path), quiet)
-    assert left_in(tmp_path) == []
+        restore(restore_options(tmp_path), ignore_progress)
+    assert leftover_files(tmp_path) == []
 
 
 @pytest.mark.parametrize(
@@ -337,23 +341,23 @@ def test_unsupported_backup_is_rejected(
 ) -> None:
     file_of(tmp_path / "a.kvb", **options)  # type: ignore[arg-type]
     with pytest.raises(RestoreError, match=reason):
-        restore(wanted(tmp_path), quiet)
-    assert left_in(tmp_path) == []
+        restore(restore_options(tmp_path), ignore_progress)
+    assert leftover_files(tmp_path) == []
 
 
 def test_non_empty_target_is_rejected(tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb")
     (tmp_path / "n1").mkdir()
-    restore(wanted(tmp_path), quiet)
+    restore(restore_options(tmp_path), ignore_progress)
     with pytest.raises(RestoreError, match="is not empty; choose another --data"):
-        restore(wanted(tmp_path), quiet)
+        restore(restore_options(tmp_path), ignore_progress)
     with pytest.raises(RestoreError, match="is not empty"):
-        restore(wanted(tmp_path, data=tmp_path / "a.kvb"), quiet)
+        restore(restore_options(tmp_path, data=tmp_path / "a.kvb"), ignore_progress)
     (tmp_path / f"n2{STAGING_SUFFIX}").mkdir()
     with pytest.raises(RestoreError, match="another restore is running or has crashed"):
-        restore(wanted(tmp_path, "n2"), quiet)
+        restore(restore_options(tmp_path, "n2"), ignore_progress)
     with pytest.raises(RestoreError, match="mount point"):
-        restore(wanted(tmp_path, data=Path("/")), quiet)
+        restore(restore_options(tmp_path, data=Path("/")), ignore_progress)
 
 
 # --- Leases ---
@@ -363,7 +367,7 @@ def test_leases_are_restored_with_their_keys(tmp_path: Path) -> None:
     leased = [item._replace(lease=5) for item in ITEMS[:2]] + ITEMS[2:]
     leases = [BackupLease(5, 1000, False, False), BackupLease(7, 2000, False, False)]
     file_of(tmp_path / "a.kvb", leased, leases=leases)
-    restore(wanted(tmp_path), quiet)
+    restore(restore_options(tmp_path), ignore_progress)
     _, manager, items = opened(tmp_path / "n1")
     assert items == leased
     (due,) = manager.replicas[1].machine.maintenance(GROUP.log_time + 1000)
@@ -383,8 +387,8 @@ def test_invalid_leases_are_rejected(
 ) -> None:
     file_of(tmp_path / "a.kvb", [ITEMS[0]._replace(lease=5)], leases=leases)
     with pytest.raises(CorruptBackup, match=reason):
-        restore(wanted(tmp_path), quiet)
-    assert left_in(tmp_path) == []
+        restore(restore_options(tmp_path), ignore_progress)
+    assert leftover_files(tmp_path) == []
 
 
 # --- The subcommand ---
@@ -451,7 +455,7 @@ def test_invalid_input_gives_one_line_error(
     captured = capsys.readouterr()
     assert captured.err.count("\n") == 1
     assert report in captured.err
-    assert left_in(tmp_path) == []
+    assert leftover_files(tmp_path) == []
 
 
 def test_options_that_are_missing_are_named(tmp_path: Path) -> None:
@@ -465,7 +469,7 @@ def test_restored_leases_keep_only_owners_that_the_cluster_knows(
 ) -> None:
     leases = [BackupLease(5, 2000, False, False, 2), BackupLease(6, 2000, False, False, 3)]
     file_of(tmp_path / "a.kvb", level=5, leases=leases, users=BackupUsers(last_number=2))
-    restore(wanted(tmp_path, with_users=with_users), quiet)
+    restore(restore_options(tmp_path, with_users=with_users), ignore_progress)
     with contextlib.closing(RocksEngine(tmp_path / "n1" / "state", Config())) as engine:
         (space,) = engine.spaces()
         table = LeaseTable(space, Overlay(engine), Config())
@@ -476,7 +480,7 @@ def test_large_values_are_restored_into_files_without_their_keys(tmp_path: Path)
     """A file with both would overlap all others, so a large restore would need a full rewrite."""
     items = [item._replace(value=bytes(2000)) for item in ITEMS]
     file_of(tmp_path / "a.kvb", items, level=5)
-    restore(wanted(tmp_path), quiet)
+    restore(restore_options(tmp_path), ignore_progress)
     with contextlib.closing(
         RocksEngine(tmp_path / "n1" / "state", Config(), read_only=True)
     ) as engine:

@@ -90,7 +90,7 @@ def flip(path: Path, offset: int) -> None:
 # --- Healthy directories ---
 
 
-def test_a_healthy_directory_is_clean_and_stays_as_it_was(
+def test_healthy_directory_is_clean_and_unchanged(
     healthy: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = fingerprint(healthy)

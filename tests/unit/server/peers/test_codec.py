@@ -128,11 +128,11 @@ def test_every_wire_message_has_a_class() -> None:
 
 @given(st.lists(envelopes, max_size=8))
 def test_frame_keeps_envelope_order_with_heartbeats_first(sent: list[Envelope]) -> None:
-    def place(envelope: Envelope) -> int:
+    def sort_key(envelope: Envelope) -> int:
         kind = type(envelope.message)
         return HEARTBEATS.index(kind) if kind in HEARTBEATS else len(HEARTBEATS)
 
-    assert decode_frame(encode_frame(sent)) == tuple(sorted(sent, key=place))
+    assert decode_frame(encode_frame(sent)) == tuple(sorted(sent, key=sort_key))
 
 
 @pytest.mark.parametrize("column", ["group", "term", "disk_full"])

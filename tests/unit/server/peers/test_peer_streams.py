@@ -71,7 +71,7 @@ def hello(name: str, identity: int, **changes: object) -> bytes:
     return PeerFrame(hello=other.hello()).SerializeToString()
 
 
-def meet(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bool]:
+def handshake(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bool]:
     """Perform a handshake and return whether the acceptor and the dialler keep the stream."""
     accepted = acceptor.streams.accept(dialler.streams.hello(contact))
     assert not accepted.status, accepted.reason
@@ -88,11 +88,11 @@ def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
     node, peer = Node(), Node(name="n2", identity=2)
     contact = Contact("n2:7400", "n2", 2)
     assert not node.streams.has_to_dial(contact)
-    assert meet(node, contact, peer) == (True, True)
-    assert meet(node, contact, peer) == (False, False), "one stream is enough"
+    assert handshake(node, contact, peer) == (True, True)
+    assert handshake(node, contact, peer) == (False, False), "one stream is enough"
     again = Node()
     again.myself = dataclasses.replace(again.myself, boot=2, process=7)
-    assert meet(again, contact, peer) == (True, True)
+    assert handshake(again, contact, peer) == (True, True)
 
 
 def test_fallback_stream_to_older_release_is_not_kept() -> None:
@@ -122,7 +122,7 @@ def test_name_temporarily_resolving_to_other_node_is_ignored(
     """The name may even resolve to this node."""
     node = Node(bootstrap)
     other = node if name == "n1" else Node(bootstrap, name, 2)
-    assert meet(node, Contact("n3:7400", "n3", 0), other) == (False, False)
+    assert handshake(node, Contact("n3:7400", "n3", 0), other) == (False, False)
     assert not node.expelled
     assert not other.events
     assert node.streams.known("n3:7400") is None, "no node is recorded at that address"
@@ -130,7 +130,7 @@ def test_name_temporarily_resolving_to_other_node_is_ignored(
 
 def test_new_node_stops_when_ip_address_has_wrong_node() -> None:
     node, other = Node(None), Node(None, "n2", 2)
-    meet(node, Contact("10.0.0.3:7400", "n3", 0), other)
+    handshake(node, Contact("10.0.0.3:7400", "n3", 0), other)
     assert "the node at 10.0.0.3:7400 is n2, not n3" in node.expelled[0]
 
 
@@ -143,7 +143,7 @@ def test_removal_notice_is_accepted_only_from_own_cluster(cluster: Bootstrap, st
     member.myself = dataclasses.replace(
         member.myself, bootstrap=cluster, removed=frozenset({removed.myself.identity})
     )
-    assert meet(removed, removed.others[0], member) == (False, False)
+    assert handshake(removed, removed.others[0], member) == (False, False)
     assert bool(removed.expelled) is stops
 
 
@@ -233,5 +233,5 @@ def test_removal_notice_requires_member_name() -> None:
     removed.others = [Contact("n9:7400", "n9", 2), Contact("n3:7400", "n3", 3)]
     removed.streams.refresh()
     other.myself = dataclasses.replace(other.myself, removed=frozenset({removed.myself.identity}))
-    assert meet(removed, removed.others[0], other) == (False, False)
+    assert handshake(removed, removed.others[0], other) == (False, False)
     assert not removed.expelled

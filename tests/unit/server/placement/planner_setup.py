@@ -41,8 +41,8 @@ class PlannedCluster:
         """Return the changes that the catalog leader would propose now."""
         connected = set(self.roster.members) - self.away
         nodes = ring_nodes(self.roster, replicas=REPLICAS, able=connected, lost=self.lost)
-        aims = target_nodes(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
-        return next_changes(self.roster, aims, nodes, connected=connected, moves_max=MOVES_MAX)
+        targets = target_nodes(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
+        return next_changes(self.roster, targets, nodes, connected=connected, moves_max=MOVES_MAX)
 
     def follow(self, group: GroupId) -> bool:
         """Move `group` to its desired nodes and report that, unless a new voter is absent."""

@@ -65,9 +65,9 @@ def test_partitions_spread_over_the_nodes() -> None:
 
 def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> None:
     zones = {"n1": "a", "n2": "a", "n3": "b", "n4": "b"}
-    made = bootstrapped(4, partitions=8, replicas=2, zones=zones, weights={"n1": 2})
-    assert [(member.zone, member.weight) for member in made.members[:2]] == [("a", 2), ("a", 1)]
-    for group, configuration in initial_configurations(made).items():
+    record = bootstrapped(4, partitions=8, replicas=2, zones=zones, weights={"n1": 2})
+    assert [(member.zone, member.weight) for member in record.members[:2]] == [("a", 2), ("a", 1)]
+    for group, configuration in initial_configurations(record).items():
         if group:
             identities = {member.identity for member in configuration.members}
             assert len(identities & {11, 22}) == len(identities & {33, 44}) == 1
@@ -85,13 +85,13 @@ def test_replicas_of_a_partition_are_in_different_zones_from_the_beginning() -> 
     ],
 )
 def test_invalid_bootstrap_record_is_detected(change: dict[str, int], reason: str) -> None:
-    made = bootstrapped(3)
+    record = bootstrapped(3)
     for name, value in change.items():
-        setattr(made, name, value)
-    assert reason in (bootstrap_error(made, ["raft"]) or "")
-    assert bool(bootstrap_error(made, ["raft"])) == bool(reason)
-    made.members[1].identity = made.members[0].identity
-    assert bootstrap_error(made, ["raft"]) == "two of its nodes have the same identity"
+        setattr(record, name, value)
+    assert reason in (bootstrap_error(record, ["raft"]) or "")
+    assert bool(bootstrap_error(record, ["raft"])) == bool(reason)
+    record.members[1].identity = record.members[0].identity
+    assert bootstrap_error(record, ["raft"]) == "two of its nodes have the same identity"
 
 
 def test_more_replicas_than_nodes_are_rejected() -> None:
@@ -101,8 +101,8 @@ def test_more_replicas_than_nodes_are_rejected() -> None:
 
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_write_quorum_applies_to_partitions_only(partitions: int) -> None:
-    made = bootstrapped(5, partitions=partitions, replicas=5, protocol="paxos", write_quorum=2)
-    chosen = {group: one.write_quorum for group, one in initial_configurations(made).items()}
+    record = bootstrapped(5, partitions=partitions, replicas=5, protocol="paxos", write_quorum=2)
+    chosen = {group: one.write_quorum for group, one in initial_configurations(record).items()}
     assert chosen == {0: 0} | dict.fromkeys(range(1, partitions + 1), 2)
 
 

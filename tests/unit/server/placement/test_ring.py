@@ -127,7 +127,7 @@ def test_virtual_nodes_share_the_ring_evenly(count: int) -> None:
 def test_placement_is_independent_of_input_order(order: list[int], groups: list[int]) -> None:
     nodes = nodes_of(7, zones=3)
     usual = initial_placement(nodes, 20, 3)
-    mixed = [nodes[place_] for place_ in order]
+    mixed = [nodes[position] for position in order]
     assert place(dict.fromkeys(groups, ()), mixed, partitions=20, replicas=3) == usual
 
 

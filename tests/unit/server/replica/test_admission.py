@@ -98,8 +98,8 @@ def test_non_canonical_encoding_is_admitted_unchanged() -> None:
 
 
 def test_unknown_field_rejects_only_its_command() -> None:
-    strange = with_unknown_field(put(b"b").SerializeToString())
-    commands = encoded(put(b"a")) + b"\x0a" + bytes([len(strange)]) + strange
+    with_unknown = with_unknown_field(put(b"b").SerializeToString())
+    commands = encoded(put(b"a")) + b"\x0a" + bytes([len(with_unknown)]) + with_unknown
     admitted = admit_batch(commands, 2)
     assert (admitted.ids, admitted.rejected_ids) == ([0], [1])
     assert admitted.encoded == encoded(put(b"a"))
@@ -148,10 +148,10 @@ def test_arbitrary_bytes_are_admitted_whole_or_rejected(data: bytes, count: int)
 
 @given(st.binary(max_size=60), st.integers(0, 60), st.integers(0, 255))
 def test_a_mutated_command_never_enters_the_log_in_another_form(
-    value: bytes, place: int, byte: int
+    value: bytes, position: int, byte: int
 ) -> None:
     mutated = bytearray(encoded(put(b"key", value)))
-    mutated[place % len(mutated)] = byte
+    mutated[position % len(mutated)] = byte
     admitted = admit_batch(bytes(mutated))
     if admitted.ids:
         assert admitted.submissions == list(

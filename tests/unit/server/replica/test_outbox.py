@@ -24,13 +24,13 @@ def test_answers_for_one_client_and_group_become_one_reply() -> None:
 
 def test_votes_and_heartbeats_come_first() -> None:
     outbox = Outbox()
-    late, vote, beat = TimeoutNow(1), VoteRequest(1, 0, 0), HeartbeatRequest(1, 0)
-    for message in (late, vote, beat):
+    late, vote, heartbeat = TimeoutNow(1), VoteRequest(1, 0, 0), HeartbeatRequest(1, 0)
+    for message in (late, vote, heartbeat):
         outbox.send_message(22, 1, 1, 2, message)
     outbox.send_message(33, 1, 1, 3, late)
     effects = Effects()
     outbox.into(effects)
     assert effects.messages == {
-        22: [Envelope(1, 1, 2, message) for message in (vote, beat, late)],
+        22: [Envelope(1, 1, 2, message) for message in (vote, heartbeat, late)],
         33: [Envelope(1, 1, 3, late)],
     }

@@ -12,7 +12,7 @@ from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
     CONFIG,
     GROUP,
-    PLENTY,
+    PLENTY_BYTES,
     Machine,
     alone,
     get,
@@ -65,7 +65,7 @@ def test_idle_group_reports_current_log_time() -> None:
     machine = alone()
     for _ in range(100):
         machine.now += CONFIG.tick_ms
-        machine.turn(Ticked(PLENTY))
+        machine.turn(Ticked(PLENTY_BYTES))
     (reply,) = machine.turn(Queried(CLIENT, GROUP, machine.request(), (get(b"k"),))).replies
     assert reply.log_time == machine.replica.log_time
     assert reply.log_time >= machine.replica.machine.status().log_time + 100 * CONFIG.tick_ms

@@ -77,7 +77,7 @@ def test_result_is_described_in_one_line(verdict: StateCheckResult, line: str) -
     assert verdict.describe() == line
 
 
-COMPARING = replace(CONFIG, state_hash_interval_ms=500)
+STATE_CHECK_CONFIG = replace(CONFIG, state_hash_interval_ms=500)
 
 
 def compared(cluster: Trio) -> Machine:
@@ -93,7 +93,7 @@ def compared(cluster: Trio) -> Machine:
 
 
 def test_follower_verifies_corruption_notice() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader = compared(cluster)
     follower = cluster.machines[1].replica
     verdict = leader.replica.state_check.last_result
@@ -116,7 +116,7 @@ def test_follower_verifies_corruption_notice() -> None:
 
 
 def test_lost_hashes_are_resent_limited_times() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     sent: list[int] = []
 
     def lossy(messages: list[Sent]) -> list[Sent]:
@@ -138,7 +138,7 @@ def test_lost_hashes_are_resent_limited_times() -> None:
 
 def test_leader_with_disputed_state_sends_no_snapshot() -> None:
     """The leader's state may be the corrupt one, and a snapshot would give it a quorum."""
-    config = replace(COMPARING, checkpoint_entries=10, log_tail_entries=0, log_bytes_max=1)
+    config = replace(STATE_CHECK_CONFIG, checkpoint_entries=10, log_tail_entries=0, log_bytes_max=1)
     cluster = trio(config)
     leader, follower, away = cluster.machines
     cluster.cut_off.add(away.identity)
@@ -171,7 +171,7 @@ def test_leader_with_disputed_state_sends_no_snapshot() -> None:
 
 def test_long_hashing_extends_the_interval() -> None:
     """With slow ticks, a few rows take more than a minute to hash."""
-    config = replace(COMPARING, tick_ms=20_000, state_hash_slice_rows=1, history_age_ms=0)
+    config = replace(STATE_CHECK_CONFIG, tick_ms=20_000, state_hash_slice_rows=1, history_age_ms=0)
     cluster = trio(config)
     leader = compared(cluster)
     check = leader.replica.state_check

@@ -151,7 +151,7 @@ def filled() -> Trio:
     return cluster
 
 
-def work_off(cluster: Trio) -> None:
+def run_until_idle(cluster: Trio) -> None:
     """Run ticks, messages and turns until all work is done."""
     for _ in range(60):
         cluster.tick()
@@ -181,7 +181,7 @@ def test_work_per_turn_is_bounded_under_any_load() -> None:
         Queried(CLIENT, GROUP, counts, (count(),) * 200),
         Queried(CLIENT, GROUP, gets, (get(b"key 000"),) * 200),
     )
-    work_off(cluster)
+    run_until_idle(cluster)
 
     assert {*commands, *counts, *gets} <= set(leader.answers)
     assert behind.replica.applied == leader.replica.applied, "the snapshot has arrived"
@@ -197,16 +197,16 @@ def test_leader_sends_heartbeats_during_backlog() -> None:
     cluster.deliver()  # send the read round
     cluster.deliver()  # deliver the responses
     turns = 0
-    beats = 0
+    heartbeats = 0
     while leader.turn().again and turns < 200:
         turns += 1
         if turns % 5 == 0:
             leader.now += SMALL.tick_ms
             leader.sent.clear()
             leader.turn(Ticked(leader.free_bytes))
-            beats += any(isinstance(e.message, HeartbeatRequest) for _, e in leader.sent)
+            heartbeats += any(isinstance(e.message, HeartbeatRequest) for _, e in leader.sent)
     assert turns == 200, "the backlog takes longer than this"
-    assert beats >= turns // 5 // SMALL.heartbeat_ticks
+    assert heartbeats >= turns // 5 // SMALL.heartbeat_ticks
 
 
 @pytest.mark.parametrize(

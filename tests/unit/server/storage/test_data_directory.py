@@ -23,18 +23,18 @@ class PowerFailure(Exception):
     """Simulates the end of the process."""
 
 
-def directory(data: Path, mark: str = "old") -> Path:
+def directory(data: Path, label: str = "old") -> Path:
     (data / "log").mkdir(parents=True)
-    (data / "log/0000000000000001.wal").write_text(f"log of {mark}")
+    (data / "log/0000000000000001.wal").write_text(f"log of {label}")
     (data / "state").mkdir()
-    (data / "state/000001.sst").write_text(f"state of {mark}")
+    (data / "state/000001.sst").write_text(f"state of {label}")
     return data
 
 
-def contents(place: Path) -> dict[str, str]:
+def contents(folder: Path) -> dict[str, str]:
     return {
-        str(path.relative_to(place)): path.read_text()
-        for path in place.rglob("*")
+        str(path.relative_to(folder)): path.read_text()
+        for path in folder.rglob("*")
         if path.is_file()
     }
 
@@ -46,9 +46,9 @@ NOTE = {"damage.txt": f"{DAMAGE.found}\n"}
 def test_everything_is_moved_and_nothing_is_lost(tmp_path: Path) -> None:
     data = directory(tmp_path)
     assert quarantines(data) == []
-    place = quarantine(data, DAMAGE)
-    assert place == data / "quarantine-1"
-    assert contents(place) == OLD | NOTE
+    folder = quarantine(data, DAMAGE)
+    assert folder == data / "quarantine-1"
+    assert contents(folder) == OLD | NOTE
     assert [path.name for path in data.iterdir()] == ["quarantine-1"]
 
 
@@ -56,7 +56,7 @@ def test_each_corruption_gets_its_own_quarantine(tmp_path: Path) -> None:
     for number in range(1, 12):
         directory(tmp_path, str(number))
         assert quarantine(tmp_path, DAMAGE).name == f"quarantine-{number}"
-    assert [place.name for place in quarantines(tmp_path)][-2:] == [
+    assert [folder.name for folder in quarantines(tmp_path)][-2:] == [
         "quarantine-10",
         "quarantine-11",
     ]
@@ -76,7 +76,7 @@ def test_a_crash_between_any_two_steps_is_finished_by_the_next_start(
     data = directory(tmp_path)
     left = steps
 
-    def dying(call: object) -> object:
+    def with_power_failure(call: object) -> object:
         def step(*arguments: object) -> object:
             nonlocal left
             if left == 0:
@@ -88,7 +88,7 @@ def test_a_crash_between_any_two_steps_is_finished_by_the_next_start(
 
     with monkeypatch.context() as patch:
         for name in ("rename", "fsync"):
-            patch.setattr(os, name, dying(getattr(os, name)))
+            patch.setattr(os, name, with_power_failure(getattr(os, name)))
         try:
             quarantine(data, DAMAGE)
         except PowerFailure:
@@ -161,8 +161,8 @@ def test_corrupt_node_that_cannot_join_is_left_unchanged(damaged: Path) -> None:
         opened(damaged, may_join=False)
 
 
-def contents_as_bytes(place: Path) -> dict[str, bytes]:
-    return {str(path): path.read_bytes() for path in place.rglob("*") if path.is_file()}
+def contents_as_bytes(folder: Path) -> dict[str, bytes]:
+    return {str(path): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
 def test_healthy_or_new_directory_is_not_quarantined(tmp_path: Path) -> None:

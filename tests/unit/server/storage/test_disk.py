@@ -101,19 +101,19 @@ def test_write_to_full_disk_raises_no_space_left(full_disk: Path) -> None:
 # --- The simulated disk ---
 
 
-def survivors(word: bytes, *, synced: bool) -> set[bytes]:
-    """Return the contents that 200 different crashes leave of `word`."""
+def survivors(content: bytes, *, synced: bool) -> set[bytes]:
+    """Return the contents that 200 different crashes leave of `content`."""
     found = set()
     for seed in range(200):
         disk = SimulatedDisk(Random(seed))
-        file = disk.create("a", len(word))
+        file = disk.create("a", len(content))
         file.sync()
         disk.sync_directory()
-        file.write(0, word)
+        file.write(0, content)
         if synced:
             file.sync()
         disk.crash()
-        found.add(disk.open("a").read(0, len(word)))
+        found.add(disk.open("a").read(0, len(content)))
     return found
 
 
@@ -162,8 +162,8 @@ def test_crash_is_deterministic_per_seed() -> None:
         disk = SimulatedDisk(Random(seed))
         disk.create("a", 100)
         disk.sync_directory()
-        for place in range(10):
-            disk.open("a").write(place * 10, b"0123456789")
+        for position in range(10):
+            disk.open("a").write(position * 10, b"0123456789")
         disk.crash()
         return disk.open("a").read(0, 100)
 

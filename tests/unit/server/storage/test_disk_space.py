@@ -30,8 +30,8 @@ def test_compaction_size_includes_overlapping_lower_files() -> None:
         TableFile(2, 400, b"k", b"z"),
     ]
     assert largest_compaction([upper, *lower]) == 710
-    apart = TableFile(1, 10, b"l", b"m")
-    assert largest_compaction([apart, *lower]) == 410
+    disjoint = TableFile(1, 10, b"l", b"m")
+    assert largest_compaction([disjoint, *lower]) == 410
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def files(engine: RocksEngine) -> int:
     return len(engine._database.live_files())
 
 
-def becomes(condition: Callable[[], bool], what: str) -> None:
+def wait_until(condition: Callable[[], bool], what: str) -> None:
     """Wait until the engine's background threads make `condition` true."""
 
     async def holds() -> bool:
@@ -58,9 +58,9 @@ def becomes(condition: Callable[[], bool], what: str) -> None:
     asyncio.run(eventually(holds, what))
 
 
-def becomes_tidy(engine: RocksEngine) -> None:
+def wait_for_compaction(engine: RocksEngine) -> None:
     """Wait until fewer than four files remain on level 0."""
-    becomes(
+    wait_until(
         lambda: sum(file["level"] == 0 for file in engine._database.live_files()) < 4, "compacted"
     )
 
@@ -73,7 +73,7 @@ def test_compaction_runs_only_with_enough_free_space(filled: RocksEngine) -> Non
     assert files(filled) == before, "no compaction starts"
     assert all(file["level"] == 0 for file in filled._database.live_files())
     assert filled.usable_bytes(needed + 5 * MIB) >= 5 * MIB - 64 * KIB
-    becomes_tidy(filled)
+    wait_for_compaction(filled)
     assert filled.usable_bytes(PLENTY_BYTES) == PLENTY_BYTES, (
         "nothing is reserved when space is plentiful"
     )
@@ -86,7 +86,7 @@ def test_compactions_resume_with_less_than_one_memtable_free(filled: RocksEngine
     needed = sum(file["size"] for file in filled._database.live_files())
     filled.usable_bytes(0)
     filled.usable_bytes(needed + 2 * MIB)
-    becomes_tidy(filled)
+    wait_for_compaction(filled)
     assert filled.usable_bytes(needed + 2 * MIB) > 0
     filled.close()
 
@@ -100,7 +100,7 @@ def test_deleted_rows_free_space_near_reserve(filled: RocksEngine) -> None:
         filled.usable_bytes(4 * MIB)
         return filled.stats().disk_bytes < 10 * KIB
 
-    becomes(is_free, "the space is free again")
+    wait_until(is_free, "the space is free again")
     assert filled.get(next(iter(ROWS))) is None
     filled.close()
 

@@ -130,7 +130,7 @@ def test_only_compacted_log_without_other_voters_is_irreplaceable() -> None:
     assert irreplaceable({1: grown}) is None
 
 
-def test_without_states_only_the_rows_are_forgotten() -> None:
+def test_without_states_discards_only_the_rows() -> None:
     recovered = Recovered(11, 2, b"", {1: replica(4)}, {}, 0, fresh=False, end=Position(1, 64))
     lost = without_states(recovered).replicas[1]
     assert lost.state_lost

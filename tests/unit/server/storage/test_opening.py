@@ -42,7 +42,7 @@ class Directory:
         wal, recovered = WriteAheadLog.open(
             self.disk, segment_bytes=64 * 1024, new_identity=lambda: 11
         )
-        engine, manager = open_state(self.config, recovered, self._note)
+        engine, manager = open_state(self.config, recovered, self._record_quarantine)
         effects = manager.turn(0, [Bootstrapped(bootstrap_record(identities))])
         assert effects.append is not None
         wal.append(effects.append.records)
@@ -52,12 +52,12 @@ class Directory:
         engine.close()
         wal.close()
 
-    def _note(self, damage: StorageError, place: Path) -> None:
-        self.moved.append(place)
+    def _record_quarantine(self, damage: StorageError, destination: Path) -> None:
+        self.moved.append(destination)
 
     def open(self, recovered: Recovered | None = None) -> RocksEngine:
         """Reopen the state."""
-        engine, _ = open_state(self.config, recovered or self.recovered(), self._note)
+        engine, _ = open_state(self.config, recovered or self.recovered(), self._record_quarantine)
         return engine
 
     def recovered(self) -> Recovered:

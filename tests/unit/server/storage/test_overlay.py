@@ -74,7 +74,7 @@ def test_the_last_of_several_changes_of_a_row_counts(engine: CountingEngine) -> 
     assert engine.writes == [{b"a": b"again"}]
 
 
-def test_scans_backwards_mix_both_in_order(engine: CountingEngine) -> None:
+def test_reverse_scan_merges_overlay_and_engine_in_order(engine: CountingEngine) -> None:
     overlay = Overlay(engine)
     overlay.put(b"b", b"2")
     overlay.put(b"f", b"6")

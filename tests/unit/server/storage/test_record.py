@@ -82,18 +82,20 @@ GOLDEN: list[tuple[Record, tuple[int, int, int], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("record", "place", "body"), GOLDEN, ids=lambda item: type(item).__name__)
+@pytest.mark.parametrize(
+    ("record", "record_address", "body"), GOLDEN, ids=lambda item: type(item).__name__
+)
 def test_the_bytes_of_a_record_never_change(
-    record: Record, place: tuple[int, int, int], body: str
+    record: Record, record_address: tuple[int, int, int], body: str
 ) -> None:
-    assert address(record) == place
+    assert address(record) == record_address
     assert encode(record) == bytes.fromhex(body)
-    assert decode(*place, bytes.fromhex(body)) == record
+    assert decode(*record_address, bytes.fromhex(body)) == record
 
 
 def test_the_golden_list_names_every_record() -> None:
     internal = {RecordKind.CLAIM, RecordKind.SEGMENT_START, RecordKind.REPLICA_STATE}
-    assert {place[0] for _, place, _ in GOLDEN} == set(RecordKind) - internal
+    assert {record_address[0] for _, record_address, _ in GOLDEN} == set(RecordKind) - internal
 
 
 numbers = st.integers(0, 2**64 - 1)
@@ -110,7 +112,7 @@ def entry_runs(draw: st.DrawFn) -> tuple[Entry, ...]:
         numbers, st.sampled_from(EntryKind), numbers, small_numbers, st.binary(max_size=40)
     )
     found = draw(st.lists(values, min_size=1, max_size=5))
-    return tuple(Entry(first + place, *value) for place, value in enumerate(found))
+    return tuple(Entry(first + position, *value) for position, value in enumerate(found))
 
 
 records: st.SearchStrategy[Record] = st.one_of(
@@ -157,8 +159,8 @@ def test_arbitrary_bytes_decode_or_raise_corrupt_record(kind: int, body: bytes) 
 def test_mutated_body_decodes_or_raises_corrupt_record(record: Record, data: st.DataObject) -> None:
     body = bytearray(encode(record))
     if body:
-        place = data.draw(st.integers(0, len(body) - 1))
-        body[place] ^= 1 << data.draw(st.integers(0, 7))
+        position = data.draw(st.integers(0, len(body) - 1))
+        body[position] ^= 1 << data.draw(st.integers(0, 7))
     cut = data.draw(st.integers(0, len(body)))
     try:
         found = decode(*address(record), bytes(body[:cut]))

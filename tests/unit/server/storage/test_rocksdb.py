@@ -216,7 +216,7 @@ def test_writes_continue_during_concurrent_flushes(tmp_path: Path) -> None:
             engine.write({key(number): b"x" * 500})
             number += 1
         flush.join()
-    assert [row for row, _ in rows_of(engine)] == [key(place) for place in range(number)]
+    assert [row for row, _ in rows_of(engine)] == [key(position) for position in range(number)]
     engine.flush()
     engine.close()
 
@@ -261,28 +261,28 @@ def test_failed_flush_blocks_writes_and_keeps_flushed_rows(tmp_path: Path) -> No
 
 
 APPLIED = space_prefix(1) + b"applied"
-PLACES = 50
+KEY_COUNT = 50
 
 WRITER = """
 import sys, threading
 from pathlib import Path
 from kvorum_server.config import Config
 from kvorum_server.storage.rocksdb import RocksEngine
-from tests.unit.server.storage.test_rocksdb import APPLIED, CONFIG, PLACES, key
+from tests.unit.server.storage.test_rocksdb import APPLIED, CONFIG, KEY_COUNT, key
 
 engine = RocksEngine(Path(sys.argv[1]), CONFIG)
 written = int(engine.get(APPLIED) or 0)
 
-def flush_for_ever():
+def flush_forever():
     while True:
         reach = written
         engine.flush()
         print(reach, flush=True)
 
-threading.Thread(target=flush_for_ever, daemon=True).start()
+threading.Thread(target=flush_forever, daemon=True).start()
 while True:
     number = written + 1
-    batch = {key((number + step) % PLACES): str(number).encode() * 50 for step in range(5)}
+    batch = {key((number + step) % KEY_COUNT): str(number).encode() * 50 for step in range(5)}
     engine.write(batch | {APPLIED: str(number).encode()})
     written = number
 """
@@ -304,9 +304,9 @@ def test_a_killed_process_leaves_whole_batches_and_all_that_it_flushed(tmp_path:
         applied = int(engine.get(APPLIED) or 0)
         assert applied >= flushed, "flushed rows must survive"
         expected = {APPLIED: str(applied).encode()} if applied else {}
-        for number in range(max(1, applied - PLACES), applied + 1):
+        for number in range(max(1, applied - KEY_COUNT), applied + 1):
             for step in range(5):
-                expected[key((number + step) % PLACES)] = str(number).encode() * 50
+                expected[key((number + step) % KEY_COUNT)] = str(number).encode() * 50
         assert dict(rows_of(engine)) == expected, "the rows are those of the applied index"
         engine.close()
 

@@ -28,8 +28,8 @@ FRAMES = [
     frame_of(HardStateChanged(1, 2, HardState(3, 1, 9))),
 ]
 SKIPPED = frame_of(EntrySkipped(1, 2, 7, 0xC0FFEE))
-AT = Position(3, 32)
-WRITE = encode_write(AT, Position(2, 640), FRAMES)
+POSITION = Position(3, 32)
+WRITE = encode_write(POSITION, Position(2, 640), FRAMES)
 STATE = LogState(
     identity=0xAA,
     boot=2,

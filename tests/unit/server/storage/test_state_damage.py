@@ -22,9 +22,9 @@ from tests.unit.server.multigroup.manager_setup import (
     trio,
 )
 
-COMPARING = replace(CONFIG, state_hash_interval_ms=500, state_hash_slice_rows=2)
+STATE_CHECK_CONFIG = replace(CONFIG, state_hash_interval_ms=500, state_hash_slice_rows=2)
 
-CUTTING = replace(COMPARING, checkpoint_entries=10, log_tail_entries=2)
+LOG_COMPACTION_CONFIG = replace(STATE_CHECK_CONFIG, checkpoint_entries=10, log_tail_entries=2)
 """Compacts logs, so that a state cannot be rebuilt from the local log."""
 
 
@@ -73,7 +73,7 @@ def lose_the_state(machine: Machine) -> None:
 
 
 def test_equal_states_are_found_equal_once_an_interval() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader = cluster.machines[0]
     fill(cluster, leader)
     cluster.tick(60)
@@ -89,7 +89,7 @@ def test_equal_states_are_found_equal_once_an_interval() -> None:
 
 
 def test_comparison_runs_on_request() -> None:
-    cluster = trio(replace(COMPARING, state_hash_interval_ms=0))
+    cluster = trio(replace(STATE_CHECK_CONFIG, state_hash_interval_ms=0))
     leader = cluster.machines[0]
     fill(cluster, leader)
     cluster.tick(100)
@@ -107,7 +107,7 @@ def test_comparison_runs_on_request() -> None:
 
 
 def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader, _, damaged = cluster.machines
     fill(cluster, leader)
     flip_a_row(damaged)
@@ -135,7 +135,7 @@ def test_a_flipped_row_is_found_and_replaced_by_a_snapshot() -> None:
 
 
 def test_leader_with_minority_hash_steps_down() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     damaged, *others = cluster.machines
     fill(cluster, damaged)
     flip_a_row(damaged)
@@ -149,7 +149,7 @@ def test_leader_with_minority_hash_steps_down() -> None:
 
 
 def test_no_state_is_dropped_without_majority_hash() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader = cluster.machines[0]
     fill(cluster, leader)
     for machine in cluster.machines[1:]:
@@ -164,7 +164,7 @@ def test_no_state_is_dropped_without_majority_hash() -> None:
 
 
 def test_unresponsive_replica_is_reported_missing_after_timeout() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader, _, silent = cluster.machines
     fill(cluster, leader)
     cluster.cut_off.add(silent.identity)
@@ -183,7 +183,7 @@ def test_unresponsive_replica_is_reported_missing_after_timeout() -> None:
 
 
 def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
-    cluster = trio(COMPARING)
+    cluster = trio(STATE_CHECK_CONFIG)
     leader, away, damaged = cluster.machines
     fill(cluster, leader)
     cluster.message_filter = lambda sent: [
@@ -216,7 +216,7 @@ def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 4, 6, 9, 12])
 def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
     """Simulate a power failure between any two turns, syncs or flushes of the rebuilding node."""
-    cluster = trio(CUTTING)
+    cluster = trio(LOG_COMPACTION_CONFIG)
     leader, _, damaged = cluster.machines
     fill(cluster, leader, count=30)
     for machine in cluster.machines:
@@ -230,7 +230,7 @@ def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
         for machine in (leader, cluster.machines[1]):
             machine.tick()
         cluster.deliver()
-        damaged.now += CUTTING.tick_ms
+        damaged.now += LOG_COMPACTION_CONFIG.tick_ms
         if damaged.writes:
             damaged.sync()
         elif damaged.flushes:
@@ -238,10 +238,10 @@ def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
         else:
             damaged.turn()
     was_rebuilding = damaged.replica.consensus.rebuilding
-    is_noted = any(isinstance(record, StateLost) for record in damaged.log_records)
+    is_recorded = any(isinstance(record, StateLost) for record in damaged.log_records)
     damaged.crash()
     damaged.start()
-    if is_noted and was_rebuilding:
+    if is_recorded and was_rebuilding:
         assert damaged.replica.consensus.rebuilding, "partial state must not be served"
     for other in cluster.machines:
         if other is not damaged:
@@ -257,7 +257,7 @@ def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
 
 
 def test_node_without_state_is_rebuilt_with_same_identity() -> None:
-    cluster = trio(CUTTING)
+    cluster = trio(LOG_COMPACTION_CONFIG)
     leader, _, damaged = cluster.machines
     fill(cluster, leader, count=30)
     lose_the_state(damaged)

@@ -156,20 +156,22 @@ def test_transfer_respects_window() -> None:
 
 def test_snapshot_to_learner_is_rate_limited() -> None:
     ticks_per_chunk = 5
-    pace = CONFIG.snapshot_chunk_bytes * 1000 // (CONFIG.tick_ms * ticks_per_chunk)
-    cluster, leader, behind = one_fell_behind(is_new=True, snapshot_bytes_per_second=pace)
-    leaving: list[int] = []
+    bytes_per_second = CONFIG.snapshot_chunk_bytes * 1000 // (CONFIG.tick_ms * ticks_per_chunk)
+    cluster, leader, behind = one_fell_behind(
+        is_new=True, snapshot_bytes_per_second=bytes_per_second
+    )
+    sent_bytes: list[int] = []
 
     def count(sent: list[Sent]) -> list[Sent]:
-        leaving.append(sum(len(k) + len(v) for chunk in chunks(sent) for k, v in chunk.rows))
+        sent_bytes.append(sum(len(k) + len(v) for chunk in chunks(sent) for k, v in chunk.rows))
         return sent
 
     cluster.message_filter = count
-    began = leader.now
+    started_at = leader.now
     assert caught_up(cluster, behind)
-    assert sum(leaving) > 10 * CONFIG.snapshot_chunk_bytes
-    assert max(leaving) < 2 * CONFIG.snapshot_chunk_bytes, "no bursts"
-    assert sum(leaving) * 1000 < (leader.now - began) * pace * 1.2
+    assert sum(sent_bytes) > 10 * CONFIG.snapshot_chunk_bytes
+    assert max(sent_bytes) < 2 * CONFIG.snapshot_chunk_bytes, "no bursts"
+    assert sum(sent_bytes) * 1000 < (leader.now - started_at) * bytes_per_second * 1.2
 
 
 def test_snapshot_to_voter_is_not_rate_limited() -> None:

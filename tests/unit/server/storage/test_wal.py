@@ -223,16 +223,16 @@ def test_write_torn_at_any_byte_is_discarded_entirely() -> None:
 def test_torn_tail_is_erased() -> None:
     disk = simulated()
     log = log_of_one_group(disk)
-    place = log.durable_end
-    boot_write = encode_write(place, place, [frame_of(NodeIdentity(IDENTITY, 2))])
+    position = log.durable_end
+    boot_write = encode_write(position, position, [frame_of(NodeIdentity(IDENTITY, 2))])
     lost = CheckpointTaken(((1, 0),))
     log.append([lost])
-    assert log.durable_end == place
+    assert log.durable_end == position
     log.append([HardStateChanged(1, 1, HardState(9, 9, 0))])
     # The first write is lost, the second is there; the next boot record is as long as the first.
-    file = disk.open(segment_name(place.segment))
-    file.write(place.offset, bytes(len(boot_write)))
-    assert len(boot_write) == len(encode_write(place, place, [frame_of(lost)]))
+    file = disk.open(segment_name(position.segment))
+    file.write(position.offset, bytes(len(boot_write)))
+    assert len(boot_write) == len(encode_write(position, position, [frame_of(lost)]))
     log.close()
     log, recovered = opened(disk)
     assert recovered.torn_bytes > 0
@@ -425,18 +425,18 @@ def test_segment_creation_is_retried_after_no_space(operation: str) -> None:
     """Copy-on-write file systems can run out of space even after preallocation."""
     disk = simulated()
     log = log_of_one_group(disk)
-    struck: list[str] = []
+    failed_operations: list[str] = []
 
-    def strike(name: str) -> None:
+    def inject_failure(name: str) -> None:
         is_new = any(known.endswith(".new") for known in disk.names())
-        if name == operation and (is_new or operation != "write") and not struck:
-            struck.append(name)
+        if name == operation and (is_new or operation != "write") and not failed_operations:
+            failed_operations.append(name)
             raise NoSpaceLeft(errno.ENOSPC, "no space left")
 
-    disk.interrupt = strike
+    disk.interrupt = inject_failure
     for index in range(1, 200):
         persisted(log, entries(index, index))
-    assert struck
+    assert failed_operations
     assert log.reserve_ok
     log.close()
     _, recovered = opened(disk)

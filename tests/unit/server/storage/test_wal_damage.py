@@ -48,32 +48,32 @@ def log_with_claims(disk: SimulatedDisk) -> Position:
     return claimed
 
 
-def used_places(disk: SimulatedDisk, end: Position) -> list[Position]:
+def used_positions(disk: SimulatedDisk, end: Position) -> list[Position]:
     """Return every position below `end` that belongs to a prefix or a write."""
-    places = []
+    positions = []
     for number in range(1, end.segment + 1):
         data = disk.open(segment_name(number)).read(0, 1 << 20)
         offset = PREFIX_BYTES
         while (write := write_at(data, number, offset)) is not None:
             offset = write.end
         stop = end.offset if number == end.segment else offset
-        places += [Position(number, place) for place in range(stop)]
-    return places
+        positions += [Position(number, offset) for offset in range(stop)]
+    return positions
 
 
 def test_bit_flip_below_newest_claim_is_corruption_and_changes_no_file() -> None:
     disk = simulated()
     claimed = log_with_claims(disk)
-    places = used_places(disk, claimed)
+    positions = used_positions(disk, claimed)
     assert claimed.segment == 3
-    for step, place in enumerate(places[::7]):
+    for step, position in enumerate(positions[::7]):
         damaged = copy.deepcopy(disk)
-        damaged.flip(segment_name(place.segment), place.offset, step % 8)
+        damaged.flip(segment_name(position.segment), position.offset, step % 8)
         before = {name: damaged.open(name).read(0, 1 << 20) for name in damaged.names()}
         with pytest.raises(WalDamage) as damage:
             opened(damaged)
-        assert damage.value.file == segment_name(place.segment)
-        assert damage.value.offset <= place.offset
+        assert damage.value.file == segment_name(position.segment)
+        assert damage.value.offset <= position.offset
         assert {name: damaged.open(name).read(0, 1 << 20) for name in damaged.names()} == before
 
 
@@ -101,17 +101,17 @@ def test_flipped_last_write_is_corruption_only_if_claimed() -> None:
     for claimed in (False, True):
         disk = simulated()
         log = log_of_one_group(disk)
-        place = log.durable_end
+        position = log.durable_end
         persisted(log, entries(1, 1))
         if claimed:
             log.claim()
             log.sync()
         log.close()
-        disk.flip(segment_name(place.segment), place.offset + 60)
+        disk.flip(segment_name(position.segment), position.offset + 60)
         if claimed:
             with pytest.raises(WalDamage) as damage:
                 opened(disk)
-            assert damage.value.offset == place.offset
+            assert damage.value.offset == position.offset
         else:
             _, recovered = opened(disk)
             assert indexes(recovered) == []
@@ -203,13 +203,13 @@ def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
     """Open and close the log, failing operation `fails_at`; return the operation count."""
     operations = 0
 
-    def strike(_: str) -> None:
+    def inject_failure(_: str) -> None:
         nonlocal operations
         operations += 1
         if operations == fails_at:
             raise error
 
-    disk.interrupt = strike
+    disk.interrupt = inject_failure
     with contextlib.suppress(NoSpaceLeft, DiskFailure):
         log, _ = opened(disk)
         log.close()
@@ -217,14 +217,14 @@ def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
 
 
 @pytest.mark.parametrize("error", [OSError(errno.EIO, "broken"), NoSpaceLeft(errno.ENOSPC, "full")])
-@pytest.mark.parametrize("made", [simulated, torn_log])
+@pytest.mark.parametrize("make_disk", [simulated, torn_log])
 def test_disk_failure_during_open_leaves_no_file_open(
-    made: Callable[[], SimulatedDisk], error: OSError
+    make_disk: Callable[[], SimulatedDisk], error: OSError
 ) -> None:
-    operations = started(made(), error, fails_at=0)
+    operations = started(make_disk(), error, fails_at=0)
     assert operations > 10
     for number in range(1, operations + 1):
-        disk = made()
+        disk = make_disk()
         assert started(disk, error, fails_at=number) >= number
         assert disk.open_files == 0, f"operation {number} of {operations}"
 

@@ -31,10 +31,10 @@ TIGHT = dataclasses.replace(SMALL, segment_bytes=CONFIG.segment_bytes, apply_com
 
 
 @dataclass(frozen=True)
-class Asks:
+class ClientAction:
     """An action of a client of the leader or of a follower."""
 
-    follows: bool
+    on_follower: bool
     connection: int
     what: WatchCreate | str
 
@@ -49,31 +49,34 @@ creations = st.builds(
     without_puts=st.booleans(),
     without_deletes=st.booleans(),
 )
-acts = st.builds(
-    Asks,
-    follows=st.booleans(),
+actions = st.builds(
+    ClientAction,
+    on_follower=st.booleans(),
     connection=st.integers(1, 2),
     what=st.one_of(
         creations, creations, st.sampled_from(["cancel", "pause", "relieve", "disconnect"])
     ),
 )
 steps = st.one_of(
-    st.lists(commands, min_size=1, max_size=5), acts, acts, st.sampled_from(["settle", "tick"])
+    st.lists(commands, min_size=1, max_size=5),
+    actions,
+    actions,
+    st.sampled_from(["settle", "tick"]),
 )
 
 
 @dataclass
-class Begun:
+class StartedWatch:
     """A watch and its start revision."""
 
     machine: WatchedMachine
     connection: int
     created: WatchCreate
-    is_over: bool = False
+    has_ended: bool = False
 
     def check(self, model: Model) -> None:
         """Assert that the watch received the expected events, or a prefix of them if it ended."""
-        place = self.connection, self.created.watch
+        watch_key = self.connection, self.created.watch
         created = self.created
         expected = [
             (new, old if created.previous else None)
@@ -82,17 +85,17 @@ class Begun:
             and contains(created.key, created.range_end, new.key)
             and not (created.without_puts if new.version else created.without_deletes)
         ]
-        told = [
+        received = [
             (event.item, event.previous if event.HasField("previous") else None)
-            for event in self.machine.events_by_watch.get(place, [])
+            for event in self.machine.events_by_watch.get(watch_key, [])
         ]
-        assert told == expected[: len(told)]
-        error = self.machine.ended.get(place)
+        assert received == expected[: len(received)]
+        error = self.machine.ended.get(watch_key)
         if error is not None:
             assert error.code == COMPACTED
             assert created.from_revision < error.oldest_revision <= model.compacted + 1
-        elif not self.is_over:
-            assert told == expected
+        elif not self.has_ended:
+            assert received == expected
 
 
 @dataclass
@@ -100,15 +103,15 @@ class Scenario:
     """A cluster and the watches started on its leader and on one follower."""
 
     cluster: Trio
-    begun: list[Begun] = dataclasses.field(default_factory=list)
+    watches: list[StartedWatch] = dataclasses.field(default_factory=list)
 
-    def machine(self, follows: bool) -> WatchedMachine:
-        machine = self.cluster.machines[follows]
+    def machine(self, on_follower: bool) -> WatchedMachine:
+        machine = self.cluster.machines[on_follower]
         assert isinstance(machine, WatchedMachine)
         return machine
 
     def write(self, submissions: list[Submission]) -> None:
-        leader = self.machine(follows=False)
+        leader = self.machine(on_follower=False)
         admitted = [one for one in submissions if leader.replica.machine.admit(one) is None]
         if admitted:
             leader.propose(*admitted)
@@ -118,7 +121,7 @@ class Scenario:
         model = Model(
             TIGHT.range_keys_max, TIGHT.scan_page_keys_max, TIGHT.leases_max, TIGHT.lease_keys_max
         )
-        for record in self.machine(follows=False).log_records:
+        for record in self.machine(on_follower=False).log_records:
             if isinstance(record, EntriesAppended) and record.group == GROUP:
                 for entry in record.entries:
                     model.begin_entry(entry.index, entry.stamp, entry.level)
@@ -127,28 +130,30 @@ class Scenario:
                             model.apply(submission)
         return model
 
-    def act(self, act: Asks) -> None:
-        machine, connection = self.machine(act.follows), act.connection
-        ours = [one for one in self.begun if (one.machine, one.connection) == (machine, connection)]
+    def perform(self, action: ClientAction) -> None:
+        machine, connection = self.machine(action.on_follower), action.connection
+        ours = [
+            one for one in self.watches if (one.machine, one.connection) == (machine, connection)
+        ]
         event: Event
-        match act.what:
+        match action.what:
             case WatchCreate():
                 created = WatchCreate()
-                created.CopyFrom(act.what)
-                created.watch = len(self.begun) + 1
+                created.CopyFrom(action.what)
+                created.watch = len(self.watches) + 1
                 if created.range_end not in (b"", b"\x00"):
                     created.key = min(created.key, created.range_end[:-1] or b"a")
                 event = WatchesRequested(connection, (created,))
                 if not created.from_revision:
                     created = WatchCreate.FromString(created.SerializeToString())
                     created.from_revision = machine.replica.machine.status().revision + 1
-                self.begun.append(Begun(machine, connection, created))
+                self.watches.append(StartedWatch(machine, connection, created))
             case "cancel":
                 event = WatchesRequested(
                     connection, (), tuple(one.created.watch for one in ours[:2])
                 )
                 for one in ours[:2]:
-                    one.is_over = True
+                    one.has_ended = True
             case "pause":
                 event = BackpressureOn(connection)
             case "relieve":
@@ -156,34 +161,34 @@ class Scenario:
             case _:
                 event = Disconnected(connection)
                 for one in ours:
-                    one.is_over = True
+                    one.has_ended = True
         machine.turn(event)
 
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
-@given(story=st.lists(steps, max_size=25))
+@given(scenario_steps=st.lists(steps, max_size=25))
 @pytest.mark.slow
 def test_every_watch_receives_history_once_and_in_order(
-    story: list[list[Submission] | Asks | str],
+    scenario_steps: list[list[Submission] | ClientAction | str],
 ) -> None:
     cluster = Trio(TIGHT, make=WatchedMachine)
     cluster.elect(cluster.machines[0])
     cluster.tick(2)
     run = Scenario(cluster)
-    for step in story:
+    for step in scenario_steps:
         if isinstance(step, list):
             run.write(step)
-        elif isinstance(step, Asks):
-            run.act(step)
+        elif isinstance(step, ClientAction):
+            run.perform(step)
         elif step == "settle":
             cluster.settle()
         else:
             cluster.tick()
     cluster.tick(4)
     model = run.model()
-    for machine in (run.machine(follows=False), run.machine(follows=True)):
+    for machine in (run.machine(on_follower=False), run.machine(on_follower=True)):
         machine.turn(BackpressureOff(1), BackpressureOff(2))
         machine.finish()
         assert machine.replica.machine.status().revision == model.revision
-    for one in run.begun:
+    for one in run.watches:
         one.check(model)

@@ -17,11 +17,11 @@ METHOD = "Test/Who"
 
 @pytest.mark.uvloop
 async def test_handler_identifies_caller_over_grpc_and_frames() -> None:
-    async def who(call: ServicerContext) -> None:
+    async def echo_caller(call: ServicerContext) -> None:
         await call.read()
         await call.write(f"{call.caller.address} {call.caller.token}".encode())
 
-    async with listening({METHOD: who}) as address:
+    async with listening({METHOD: echo_caller}) as address:
         async with grpc.aio.insecure_channel(address) as channel:
             metadata = (("authorization", "Bearer abc"),)
             call = channel.stream_stream(f"/kvorum.v1.{METHOD}")(metadata=metadata)

@@ -65,7 +65,7 @@ def test_without_the_options_there_is_no_tls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "complaint"),
+    ("flags", "message"),
     [
         (["--tls-certificate", "a"], "also set tls_key and tls_ca"),
         (["--tls-ca", "a"], "also set tls_certificate and tls_key"),
@@ -74,6 +74,6 @@ def test_without_the_options_there_is_no_tls() -> None:
         (["--tls-plain", "sometimes"], "must be refused or accepted"),
     ],
 )
-def test_incompatible_tls_options_are_rejected(flags: list[str], complaint: str) -> None:
-    with pytest.raises(ConfigError, match=complaint):
+def test_incompatible_tls_options_are_rejected(flags: list[str], message: str) -> None:
+    with pytest.raises(ConfigError, match=message):
         load(flags, {})

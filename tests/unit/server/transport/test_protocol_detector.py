@@ -20,23 +20,23 @@ class Transport(asyncio.Transport):
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 5000)})
         self.written = b""
-        self.is_gone = False
+        self.is_closed = False
 
     def write(self, data: bytes) -> None:  # type: ignore[override]
         self.written += data
 
     def abort(self) -> None:
-        self.is_gone = True
+        self.is_closed = True
 
     close = abort
 
 
-class Conversation:
+class DetectorHarness:
     """A connection to a node that serves KV/Session."""
 
     def __init__(self, tls_policy: TlsPolicy | None = None) -> None:
         self.transport = Transport()
-        self.led: list[tuple[str, object, bytes]] = []
+        self.dispatched: list[tuple[str, object, bytes]] = []
         connection = Connection(
             ("127.0.0.1", 5000),
             unauthenticated=UnauthenticatedConnections(files_max=10),
@@ -52,49 +52,49 @@ class Conversation:
     def serve_frames(
         self, connection: Connection, transport: asyncio.Transport, opening: Opening, rest: bytes
     ) -> None:
-        self.led.append(("frames", opening, rest))
+        self.dispatched.append(("frames", opening, rest))
 
     def serve_http(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        self.led.append(("http", None, first))
+        self.dispatched.append(("http", None, first))
 
     def serve_http2(
         self, connection: Connection, transport: asyncio.Transport, first: bytes
     ) -> None:
-        self.led.append(("grpc", None, first))
+        self.dispatched.append(("grpc", None, first))
 
 
-def pieces(words: bytes, size: int) -> Iterator[bytes]:
-    return (words[begin : begin + size] for begin in range(0, len(words), size))
+def chunks(data: bytes, size: int) -> Iterator[bytes]:
+    return (data[begin : begin + size] for begin in range(0, len(data), size))
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 async def test_stream_starts_when_first_frame_is_complete(size: int) -> None:
-    said = Conversation()
-    words = b"kvorum/1 KV/Session abc\n" + FRAME
-    for piece in pieces(words, size):
-        assert not said.led
-        said.detector.data_received(piece)
-    assert said.led == [("frames", Opening("KV/Session", "abc"), FRAME)]
-    assert said.transport.written == ANSWER
+    harness = DetectorHarness()
+    data = b"kvorum/1 KV/Session abc\n" + FRAME
+    for chunk in chunks(data, size):
+        assert not harness.dispatched
+        harness.detector.data_received(chunk)
+    assert harness.dispatched == [("frames", Opening("KV/Session", "abc"), FRAME)]
+    assert harness.transport.written == ANSWER
 
 
 @pytest.mark.parametrize("size", [1, 1000])
 @pytest.mark.parametrize(
-    ("words", "language"), [(b"GET / HTTP/1.1\r\n", "http"), (b"PRI * HTTP/2.0\r\n", "grpc")]
+    ("data", "protocol"), [(b"GET / HTTP/1.1\r\n", "http"), (b"PRI * HTTP/2.0\r\n", "grpc")]
 )
 async def test_http_and_grpc_are_dispatched_once_recognized(
-    words: bytes, language: str, size: int
+    data: bytes, protocol: str, size: int
 ) -> None:
-    said = Conversation()
-    heard = b""
-    for piece in pieces(words, size):
-        heard += piece
-        said.detector.data_received(piece)
-        if said.led:
+    harness = DetectorHarness()
+    received = b""
+    for chunk in chunks(data, size):
+        received += chunk
+        harness.detector.data_received(chunk)
+        if harness.dispatched:
             break
-    assert said.led == [(language, None, heard)]
+    assert harness.dispatched == [(protocol, None, received)]
 
 
 async def test_stream_to_be_rejected_is_dispatched_without_first_frame() -> None:
@@ -102,18 +102,18 @@ async def test_stream_to_be_rejected_is_dispatched_without_first_frame() -> None
         ("KV/Sing", TlsPolicy()),
         ("KV/Session", TlsPolicy(is_enabled=True, allows_plaintext=False)),
     ):
-        said = Conversation(tls_policy)
-        said.detector.data_received(b"kvorum/1 %s\n" % method.encode())
-        assert said.led == [("frames", Opening(method), b"")]
-    said = Conversation()
+        harness = DetectorHarness(tls_policy)
+        harness.detector.data_received(b"kvorum/1 %s\n" % method.encode())
+        assert harness.dispatched == [("frames", Opening(method), b"")]
+    harness = DetectorHarness()
     head = HEAD.pack(MESSAGE_BYTES_MAX + 1)
-    said.detector.data_received(b"kvorum/1 KV/Session\n" + head)
-    assert said.led == [("frames", Opening("KV/Session"), head)], "the frame is too large"
+    harness.detector.data_received(b"kvorum/1 KV/Session\n" + head)
+    assert harness.dispatched == [("frames", Opening("KV/Session"), head)], "the frame is too large"
 
 
-@pytest.mark.parametrize("words", [b"kvorum/1 " + b"x" * OPENING_BYTES_MAX, b"\x16\x03\x01"])
-async def test_oversized_preamble_and_unexpected_tls_are_dropped(words: bytes) -> None:
-    said = Conversation()
-    said.detector.data_received(words)
-    assert said.transport.is_gone
-    assert not said.led
+@pytest.mark.parametrize("data", [b"kvorum/1 " + b"x" * OPENING_BYTES_MAX, b"\x16\x03\x01"])
+async def test_oversized_preamble_and_unexpected_tls_are_dropped(data: bytes) -> None:
+    harness = DetectorHarness()
+    harness.detector.data_received(data)
+    assert harness.transport.is_closed
+    assert not harness.dispatched

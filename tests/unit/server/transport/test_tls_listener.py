@@ -51,7 +51,7 @@ async def serving(files: TlsFiles, **options: str) -> AsyncIterator[Node]:
         tls_key=files.key,
         **options,  # type: ignore[arg-type]
     )
-    node.pages = [web.get("/caller", _tell_caller)]
+    node.pages = [web.get("/caller", _echo_caller)]
     await node.start()
     await node.http.start()
     try:
@@ -61,7 +61,7 @@ async def serving(files: TlsFiles, **options: str) -> AsyncIterator[Node]:
     assert not node.failures
 
 
-async def _tell_caller(request: web.Request) -> web.Response:
+async def _echo_caller(request: web.Request) -> web.Response:
     caller = caller_of(request)
     return web.Response(text=f"{caller.names.user} {caller.token} {caller.is_encrypted}")
 
@@ -90,20 +90,20 @@ async def call_error(
 async def test_access_depends_on_certificate_and_tls_options(
     transport: str, authority: Authority
 ) -> None:
-    nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
+    anonymous, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
     async with serving(authority.node("n1")) as node:
         address = node.config.listen
         assert await call_error(transport, address, tls=ann) == ""
         assert await call_error(transport, address, tls=Tls(authority.node("n2"))) == ""
-        refusal = await call_error(transport, address, tls=nobody)
+        refusal = await call_error(transport, address, tls=anonymous)
         assert refusal.startswith("UNAUTHENTICATED: this node requires a client certificate")
         assert "accepts only TLS" in await call_error(transport, address)
         reason = await call_error(transport, address, "Peer/Exchange", tls=ann)
         assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_client_certificates="optional") as node:
         address = node.config.listen
-        assert await call_error(transport, address, tls=nobody) == ""
-        reason = await call_error(transport, address, "Peer/Exchange", tls=nobody)
+        assert await call_error(transport, address, tls=anonymous) == ""
+        reason = await call_error(transport, address, "Peer/Exchange", tls=anonymous)
         assert "only cluster nodes may open this stream" in reason
     async with serving(authority.node("n1"), tls_plain="accepted") as node:
         assert await call_error(transport, node.config.listen) == ""
@@ -124,7 +124,7 @@ async def ask(
 
 
 async def test_http_pages_require_tls_and_certificate(authority: Authority) -> None:
-    nobody, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
+    anonymous, ann = Tls(TlsFiles(ca=authority.ca)), Tls(authority.user("ann"))
     async with serving(authority.node("n1")) as node:
         address = node.config.listen
         status, text = await ask(address, "/livez", None)
@@ -132,8 +132,8 @@ async def test_http_pages_require_tls_and_certificate(authority: Authority) -> N
         assert text == (
             "this node accepts only TLS connections: connect with the cluster's CA certificate\n"
         )
-        assert await ask(address, "/livez", nobody.client()) == (200, "ok\n")
-        status, text = await ask(address, "/metrics", nobody.client())
+        assert await ask(address, "/livez", anonymous.client()) == (200, "ok\n")
+        status, text = await ask(address, "/metrics", anonymous.client())
         assert status == 401
         assert "requires a client certificate" in text
         bearer, cookie = "Authorization: Bearer abc", f"Cookie: {TOKEN_COOKIE}=def"

@@ -8,78 +8,84 @@ from kvorum_server.transport.unauthenticated import (
 )
 
 
-class Crowd:
+class TrackerHarness:
     """Named unauthenticated connections in a tracker with small limits."""
 
     def __init__(self, *, files_max: int = 100, count_max: int = 4, bytes_max: int = 100):
-        self.books = UnauthenticatedConnections(
+        self.tracker = UnauthenticatedConnections(
             files_max=files_max, count_max=count_max, bytes_max=bytes_max
         )
-        self.people: dict[str, UnauthenticatedConnection] = {}
+        self.connections: dict[str, UnauthenticatedConnection] = {}
 
     def enter(self, name: str, network: str) -> list[str]:
         """Add a connection and return the names of those evicted."""
-        self.people[name] = UnauthenticatedConnection(network, lambda: None)
-        return self.names(self.books.enter(self.people[name]))
+        self.connections[name] = UnauthenticatedConnection(network, lambda: None)
+        return self.names(self.tracker.enter(self.connections[name]))
 
-    def names(self, leaving: list[UnauthenticatedConnection]) -> list[str]:
-        return [name for name, one in self.people.items() if one in leaving]
+    def names(self, evicted: list[UnauthenticatedConnection]) -> list[str]:
+        return [name for name, one in self.connections.items() if one in evicted]
 
 
 def test_oldest_connection_of_busiest_source_is_evicted() -> None:
-    crowd = Crowd()
-    crowd.enter("quiet", "10.0.0.1")
+    harness = TrackerHarness()
+    harness.enter("quiet", "10.0.0.1")
     for number in range(3):
-        assert crowd.enter(f"flood {number}", "10.0.0.2") == []
-    assert crowd.enter("new", "10.0.0.3") == ["flood 0"]
-    assert crowd.enter("flood 3", "10.0.0.2") == ["flood 1"]
-    assert crowd.books.count == 4
+        assert harness.enter(f"flood {number}", "10.0.0.2") == []
+    assert harness.enter("new", "10.0.0.3") == ["flood 0"]
+    assert harness.enter("flood 3", "10.0.0.2") == ["flood 1"]
+    assert harness.tracker.count == 4
 
 
 def test_authenticated_connection_does_not_count_toward_limit() -> None:
-    crowd = Crowd()
+    harness = TrackerHarness()
     for number in range(4):
-        crowd.enter(str(number), "10.0.0.1")
-        crowd.books.settle(crowd.people[str(number)])
-        crowd.books.settle(crowd.people[str(number)])
-    assert crowd.enter("new", "10.0.0.1") == []
-    assert (crowd.books.count, crowd.books.files) == (1, 5)
-    for one in crowd.people.values():
-        crowd.books.leave(one)
-        crowd.books.leave(one)
-    assert (crowd.books.count, crowd.books.files, crowd.books.buffered_bytes) == (0, 0, 0)
+        harness.enter(str(number), "10.0.0.1")
+        harness.tracker.settle(harness.connections[str(number)])
+        harness.tracker.settle(harness.connections[str(number)])
+    assert harness.enter("new", "10.0.0.1") == []
+    assert (harness.tracker.count, harness.tracker.files) == (1, 5)
+    for one in harness.connections.values():
+        harness.tracker.leave(one)
+        harness.tracker.leave(one)
+    assert (harness.tracker.count, harness.tracker.files, harness.tracker.buffered_bytes) == (
+        0,
+        0,
+        0,
+    )
 
 
 def test_largest_buffer_is_evicted_at_memory_limit() -> None:
-    crowd = Crowd()
+    harness = TrackerHarness()
     for name, network in (("small", "10.0.0.1"), ("large", "10.0.0.1"), ("other", "10.0.0.2")):
-        crowd.enter(name, network)
-    assert crowd.books.buffer(crowd.people["large"], 60) == []
-    assert crowd.books.buffer(crowd.people["other"], 40) == []
-    assert crowd.names(crowd.books.buffer(crowd.people["small"], 1)) == ["large"]
-    assert crowd.books.buffered_bytes == 41
-    crowd.books.settle(crowd.people["other"])
-    assert crowd.books.buffer(crowd.people["other"], 1000) == [], "the connection is authenticated"
+        harness.enter(name, network)
+    assert harness.tracker.buffer(harness.connections["large"], 60) == []
+    assert harness.tracker.buffer(harness.connections["other"], 40) == []
+    assert harness.names(harness.tracker.buffer(harness.connections["small"], 1)) == ["large"]
+    assert harness.tracker.buffered_bytes == 41
+    harness.tracker.settle(harness.connections["other"])
+    assert harness.tracker.buffer(harness.connections["other"], 1000) == [], (
+        "the connection is authenticated"
+    )
 
 
 @pytest.mark.parametrize("known", [3, 4])
 def test_file_limit_is_enforced(known: int) -> None:
     """Authenticated connections may use all files; new connections are then dropped."""
-    crowd = Crowd(files_max=4)
+    harness = TrackerHarness(files_max=4)
     for number in range(known):
-        crowd.enter(str(number), "10.0.0.1")
-        crowd.books.settle(crowd.people[str(number)])
-    assert crowd.enter("new", "10.0.0.2") == ["new"] * (known == 4)
-    assert crowd.books.files == 4
+        harness.enter(str(number), "10.0.0.1")
+        harness.tracker.settle(harness.connections[str(number)])
+    assert harness.enter("new", "10.0.0.2") == ["new"] * (known == 4)
+    assert harness.tracker.files == 4
 
 
 def test_clients_beyond_the_reserve_of_files_are_dropped_for_a_newcomer() -> None:
-    crowd = Crowd(files_max=8)
+    harness = TrackerHarness(files_max=8)
     for number in range(8):
-        assert crowd.enter(f"client {number}", "10.0.0.2") == []
-        if crowd.books.may_settle(client := crowd.people[f"client {number}"]):
-            crowd.books.settle(client)
-    assert crowd.enter("probe", "10.0.0.1") == ["client 6"]
-    assert not crowd.books.may_settle(crowd.people["client 7"])
-    crowd.books.leave(crowd.people["client 0"])
-    assert crowd.books.may_settle(crowd.people["client 7"])
+        assert harness.enter(f"client {number}", "10.0.0.2") == []
+        if harness.tracker.may_settle(client := harness.connections[f"client {number}"]):
+            harness.tracker.settle(client)
+    assert harness.enter("probe", "10.0.0.1") == ["client 6"]
+    assert not harness.tracker.may_settle(harness.connections["client 7"])
+    harness.tracker.leave(harness.connections["client 0"])
+    assert harness.tracker.may_settle(harness.connections["client 7"])
