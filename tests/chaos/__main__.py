@@ -48,11 +48,11 @@ def main(arguments: Sequence[str]) -> int:
     signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
     # The extra host is the spare for membership changes.
     hosts = (*node_names(options.nodes + 1), *CLIENT_HOSTS, CONTROL_HOST)
-    with network(hosts, options.seed) as made:
-        enter(made.topology.namespace(CONTROL_HOST))
+    with network(hosts, options.seed) as net:
+        enter(net.topology.namespace(CONTROL_HOST))
         if options.what == "failover":
-            return failover(options, made)
-        return campaign(options, made)
+            return failover(options, net)
+        return campaign(options, net)
 
 
 def settings_of(options: argparse.Namespace) -> Settings:
@@ -65,16 +65,16 @@ def settings_of(options: argparse.Namespace) -> Settings:
     )
 
 
-def failover(options: argparse.Namespace, made: Network) -> int:
+def failover(options: argparse.Namespace, net: Network) -> int:
     """Measure failover outages and print them."""
     settings = settings_of(options)
     with tempfile.TemporaryDirectory(prefix="kvorum-chaos-") as name:
-        work = outages_of(options.kind, made, settings, options.times, progress(), Path(name))
+        work = outages_of(options.kind, net, settings, options.times, progress(), Path(name))
         show_outages(options.kind, [one.milliseconds for one in asyncio.run(work)])
     return 0
 
 
-def campaign(options: argparse.Namespace, made: Network) -> int:
+def campaign(options: argparse.Namespace, net: Network) -> int:
     """Inject faults, check the results and write the report."""
     seconds = options.seconds or options.minutes * 60
     directory = options.report or Path(f"chaos-report-{options.seed}")
@@ -89,7 +89,7 @@ def campaign(options: argparse.Namespace, made: Network) -> int:
     schedule = plan(options.seed, seconds)
     print(f"seed {options.seed}: {len(schedule)} faults in {seconds:g} s", flush=True)
     run = Run(seed=options.seed, seconds=seconds, settings=settings, schedule=schedule)
-    evidence = asyncio.run(run_campaign(made, CLIENT_HOSTS, directory, run, progress()))
+    evidence = asyncio.run(run_campaign(net, CLIENT_HOSTS, directory, run, progress()))
     remove_mount_points(directory, node_names(options.nodes + 1))
     path = report.write(evidence, directory)
     print(f"\n{report.verdict(evidence)}\nreport: {path.resolve()}", flush=True)

@@ -88,7 +88,7 @@ async def run_campaign(
         healed_ns = recovered_ns = begin_ns
         async with working_clients(network, client_hosts, nodes, directory, run.seed) as clients:
             try:
-                await _watched(nodes, clients, injector.carry_out(run.schedule), report_progress)
+                await _watched(nodes, clients, injector.execute(run.schedule), report_progress)
                 healed_ns = time.monotonic_ns()
                 await _watched(nodes, clients, _recover(clients, healed_ns), report_progress)
             except RunAborted as aborted:
@@ -189,19 +189,19 @@ async def _recover(clients: Sequence[ClientProcess], healed_ns: int) -> None:
     Raise RunAborted on timeout.
     """
 
-    def is_back(progress: Progress) -> bool:
+    def has_recovered(progress: Progress) -> bool:
         return min(progress.written_at_ns, progress.read_at_ns) > healed_ns
 
-    async def comes_back(client: ClientProcess) -> None:
-        while not is_back(client.progress):
+    async def wait_for_recovery(client: ClientProcess) -> None:
+        while not has_recovered(client.progress):
             client.progress_received.clear()
             await client.progress_received.wait()
 
     try:
         async with asyncio.timeout(RECOVERY_SECONDS_MAX):
-            await asyncio.gather(*map(comes_back, clients))
+            await asyncio.gather(*map(wait_for_recovery, clients))
     except TimeoutError:
-        late = [client.host for client in clients if not is_back(client.progress)]
+        late = [client.host for client in clients if not has_recovered(client.progress)]
         raise RunAborted(
             f"{' and '.join(late)} still could not read and write {RECOVERY_SECONDS_MAX:g} s "
             "after the last fault ended"

@@ -22,7 +22,7 @@ from tests.chaos.clients import Progress
 from tests.chaos.disks import Disk
 from tests.chaos.network import Network, environment, launcher
 from tests.chaos.node_logs import NodeLog, leader_of
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, NodeProcess, Place, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, Location, NodeProcess, eventually
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 CLIENT_PROCESS_LINES_MAX = 1 << 16
@@ -77,7 +77,7 @@ class Nodes:
             directory,
             settings.nodes,
             options=settings.arguments(),
-            places=[network.place(name) for name in names],
+            locations=[network.location(name) for name in names],
         )
         self.by_name = {node.name: node for node in self.cluster.nodes}
         offset_ns = time.monotonic_ns() - time.time_ns()
@@ -90,7 +90,7 @@ class Nodes:
         }
         self.resident_bytes_max: dict[str, int] = {}
         self.violations: list[str] = []
-        self._down_by_order: set[str] = set()
+        self._stopped_on_purpose: set[str] = set()
 
     def start(self) -> None:
         """Mount the disks and start all nodes."""
@@ -109,9 +109,9 @@ class Nodes:
         """The names of all members, without the spare."""
         return [name for name in sorted(self.logs) if name != self.spare]
 
-    def place(self, name: str) -> Place:
+    def location(self, name: str) -> Location:
         """Return the address and launcher for the node `name`."""
-        return self._network.place(name)
+        return self._network.location(name)
 
     def leader(self) -> str | None:
         """Return the leader according to the logs, or None."""
@@ -123,7 +123,7 @@ class Nodes:
 
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL. It must stay down until :meth:`revive`."""
-        self._down_by_order.add(name)
+        self._stopped_on_purpose.add(name)
         node = self.by_name[name]
         if node.running:
             node.kill()
@@ -132,14 +132,16 @@ class Nodes:
     async def terminate(self, name: str) -> None:
         """Stop a running node with SIGTERM, and record a violation unless it exits cleanly."""
         node = self.by_name[name]
-        if name in self._down_by_order or not node.running:
+        if name in self._stopped_on_purpose or not node.running:
             return
-        self._down_by_order.add(name)
+        self._stopped_on_purpose.add(name)
         node.signal(signal.SIGTERM)
         try:
             code = await asyncio.to_thread(node.wait)
         except subprocess.TimeoutExpired:
-            self.violations.append(f"{name} did not exit within {PATIENCE_SECONDS:g} s of SIGTERM")
+            self.violations.append(
+                f"{name} did not exit within {WAIT_TIMEOUT_SECONDS:g} s of SIGTERM"
+            )
             node.kill()
             return
         self.logs[name].read()
@@ -149,10 +151,12 @@ class Nodes:
 
     def revive(self, name: str) -> None:
         """Restart a node that was killed or terminated."""
-        assert name in self._down_by_order, f"{name} cannot be restarted because it was not stopped"
+        assert name in self._stopped_on_purpose, (
+            f"{name} cannot be restarted because it was not stopped"
+        )
         if not self.by_name[name].running:
             self.by_name[name].start()
-        self._down_by_order.discard(name)
+        self._stopped_on_purpose.discard(name)
 
     def pause(self, name: str, number: signal.Signals) -> None:
         """Send SIGSTOP or SIGCONT to a node, if it is running."""
@@ -172,7 +176,7 @@ class Nodes:
 
     def expect_end(self, name: str) -> None:
         """Record that a node is about to be removed and will exit on its own."""
-        self._down_by_order.add(name)
+        self._stopped_on_purpose.add(name)
 
     def lose_disk(self, name: str) -> None:
         """Permanently delete the data of a stopped node."""
@@ -187,11 +191,11 @@ class Nodes:
         """Start an empty node that joins the other members."""
         others = ",".join(node.address for node in self.cluster.nodes if node.name != name)
         arguments = ["--join", others, *self._settings.arguments()]
-        node = NodeProcess(name, self.place(name), self._directory, arguments)
+        node = NodeProcess(name, self.location(name), self._directory, arguments)
         self.cluster.nodes[:] = [node, *(n for n in self.cluster.nodes if n.name != name)]
         self.by_name[name] = node
         node.start()
-        self._down_by_order.discard(name)
+        self._stopped_on_purpose.discard(name)
 
     def retire(self, name: str) -> None:
         """Kill a removed node and clear its host for reuse."""
@@ -204,14 +208,14 @@ class Nodes:
     def inspect(self) -> None:
         """Record memory use and unexpected exits."""
         for name, node in self.by_name.items():
-            if name in self._down_by_order:
+            if name in self._stopped_on_purpose:
                 continue
             if not node.running:
-                last_words = (node.log.splitlines() or ["nothing"])[-1]
+                last_line = (node.log.splitlines() or ["nothing"])[-1]
                 self.violations.append(
-                    f"{name} exited unexpectedly with code {node.wait()}; last output: {last_words}"
+                    f"{name} exited unexpectedly with code {node.wait()}; last output: {last_line}"
                 )
-                self._down_by_order.add(name)
+                self._stopped_on_purpose.add(name)
                 self.logs[name].ended(time.monotonic_ns())
                 continue
             resident = resident_bytes(node)
@@ -258,7 +262,7 @@ class ClientProcess:
         """Let the process finish its operations and exit. Raise RuntimeError if it failed."""
         assert self._process.stdin is not None
         self._process.stdin.close()
-        code = await asyncio.wait_for(self._process.wait(), PATIENCE_SECONDS)
+        code = await asyncio.wait_for(self._process.wait(), WAIT_TIMEOUT_SECONDS)
         await self._listener
         if code:
             raise RuntimeError(

@@ -15,7 +15,7 @@ from bench.failover import InjectedFault, Kill, Outage, Victim, measure
 from bench.systems import KvorumSystem
 from tests.chaos.cluster import Settings, node_names
 from tests.chaos.network import Network
-from tests.chaos.topology import NetworkFaults, apart
+from tests.chaos.topology import NetworkFaults, both_directions
 from tests.kit.cluster import Cluster
 
 KINDS = ("kill", "stop", "partition")
@@ -39,7 +39,7 @@ class CutOff:
 
     def inject(self, victim: Victim) -> None:
         others = set(self._network.topology.hosts) - {victim.name}
-        self._network.set(NetworkFaults(cuts=apart([victim.name], others)))
+        self._network.set(NetworkFaults(cuts=both_directions([victim.name], others)))
 
     def undo(self, victim: Victim) -> None:
         assert victim.running, f"{victim.name} exited during a network partition"
@@ -64,10 +64,10 @@ async def outages_of(
     settings: Settings,
     times: int,
     report_progress: Callable[[str], None],
-    to: Path,
+    output_path: Path,
 ) -> list[Outage]:
     """Inject the fault `kind` into a new cluster `times` times, and return the outages."""
-    places = [network.place(name) for name in node_names(settings.nodes)]
+    locations = [network.location(name) for name in node_names(settings.nodes)]
     options = ["--replicas", str(settings.nodes), *settings.agreement()]
-    cluster = Cluster(to, settings.nodes, options=options, places=places)
+    cluster = Cluster(output_path, settings.nodes, options=options, locations=locations)
     return await measure(KvorumSystem(cluster), times, report_progress, failure_of(kind, network))

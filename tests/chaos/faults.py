@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from tests.chaos.quality import Quality
-from tests.chaos.topology import Direction, NetworkFaults, apart, between, everywhere
+from tests.chaos.topology import Direction, NetworkFaults, all_directions, between, both_directions
 
 
 class Victim(enum.Enum):
@@ -123,7 +123,7 @@ class ScheduledFault:
     """
 
     at_seconds: float
-    lasts_seconds: float
+    duration_seconds: float
     fault: Fault
     victim: Victim
     choice: int
@@ -158,7 +158,11 @@ def network_faults_of(
             return NetworkFaults(cuts=cuts_of(shape, victims[0], nodes, clients, choice))
         case DegradedLinks(quality):
             others = set(nodes) if len(victims) > 1 else {*nodes, *clients}
-            bad = everywhere(nodes) if len(victims) > 1 else apart(victims, others - set(victims))
+            bad = (
+                all_directions(nodes)
+                if len(victims) > 1
+                else both_directions(victims, others - set(victims))
+            )
             return NetworkFaults(bad=dict.fromkeys(sorted(bad), quality))
         case Kill() | Pause() | Restart() | FullDisk() | Replace() | Swap():
             return NetworkFaults()
@@ -178,16 +182,16 @@ def cuts_of(
     2
     """
     others = [node for node in nodes if node != victim]
-    turn = choice % len(others)
-    others = others[turn:] + others[:turn]
+    offset = choice % len(others)
+    others = others[offset:] + others[:offset]
     match shape:
         case Shape.ISOLATED:
-            return apart([victim], others)
+            return both_directions([victim], others)
         case Shape.MINORITY:
             small = [victim, *others[: (len(nodes) - 1) // 2 - 1]]
             far_clients = clients[: choice % (len(clients) + 1)]
             rest = [node for node in nodes if node not in small]
-            return apart(small, [*rest, *far_clients])
+            return both_directions(small, [*rest, *far_clients])
         case Shape.NO_INBOUND:
             return between(others, [victim])
         case Shape.NO_OUTBOUND:
@@ -196,8 +200,8 @@ def cuts_of(
             return between([victim], others[:1])
         case Shape.BRIDGE:
             middle = len(others) // 2
-            return apart(others[:middle], others[middle:])
+            return both_directions(others[:middle], others[middle:])
         case Shape.CLIENTS:
-            return apart([victim], clients)
+            return both_directions([victim], clients)
         case _:
             assert_never(shape)

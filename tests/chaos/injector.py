@@ -37,14 +37,14 @@ from tests.chaos.topology import NetworkFaults
 class InjectedFault:
     """An injected fault, with its targets and its start and end in monotonic nanoseconds."""
 
-    strike: ScheduledFault
+    scheduled: ScheduledFault
     victims: tuple[str, ...]
     begin_ns: int
     end_ns: int
 
     def __str__(self) -> str:
-        all_nodes = self.strike.victim is Victim.ALL
-        return f"{'all' if all_nodes else ', '.join(self.victims)} {self.strike.fault}"
+        all_nodes = self.scheduled.victim is Victim.ALL
+        return f"{'all' if all_nodes else ', '.join(self.victims)} {self.scheduled.fault}"
 
 
 @dataclass(slots=True)
@@ -59,45 +59,51 @@ class FaultInjector:
     _process_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Serializes process and disk faults, which could otherwise overlap after a slow restart."""
 
-    async def carry_out(self, schedule: Sequence[ScheduledFault]) -> None:
+    async def execute(self, schedule: Sequence[ScheduledFault]) -> None:
         """Execute `schedule`, starting now, and return when all faults are undone."""
         begin = time.monotonic()
         async with asyncio.TaskGroup() as group:
-            for number, strike in enumerate(schedule):
-                group.create_task(self._strike(number, strike, begin))
+            for number, scheduled in enumerate(schedule):
+                group.create_task(self._inject_when_due(number, scheduled, begin))
 
-    async def _strike(self, number: int, strike: ScheduledFault, begin: float) -> None:
-        await asyncio.sleep(begin + strike.at_seconds - time.monotonic())
+    async def _inject_when_due(self, number: int, scheduled: ScheduledFault, begin: float) -> None:
+        await asyncio.sleep(begin + scheduled.at_seconds - time.monotonic())
         async with (
-            self._process_lock if not is_network_fault(strike.fault) else contextlib.nullcontext()
+            self._process_lock
+            if not is_network_fault(scheduled.fault)
+            else contextlib.nullcontext()
         ):
-            await self._strike_and_undo(number, strike, begin)
+            await self._inject_and_undo(number, scheduled, begin)
 
-    async def _strike_and_undo(self, number: int, strike: ScheduledFault, begin: float) -> None:
-        victims = self._victims(strike)
-        struck_ns = time.monotonic_ns()
+    async def _inject_and_undo(self, number: int, scheduled: ScheduledFault, begin: float) -> None:
+        victims = self._victims(scheduled)
+        injected_ns = time.monotonic_ns()
         try:
-            await self._do(number, strike, victims)
-            await asyncio.sleep(begin + strike.at_seconds + strike.lasts_seconds - time.monotonic())
+            await self._inject(number, scheduled, victims)
+            await asyncio.sleep(
+                begin + scheduled.at_seconds + scheduled.duration_seconds - time.monotonic()
+            )
         finally:
-            self._undo(number, strike, victims)
-            self.injected.append(InjectedFault(strike, victims, struck_ns, time.monotonic_ns()))
+            self._undo(number, scheduled, victims)
+            self.injected.append(
+                InjectedFault(scheduled, victims, injected_ns, time.monotonic_ns())
+            )
 
-    def _victims(self, strike: ScheduledFault) -> tuple[str, ...]:
+    def _victims(self, scheduled: ScheduledFault) -> tuple[str, ...]:
         names = self.nodes.names
-        leader = self.nodes.leader() or names[strike.choice % len(names)]
+        leader = self.nodes.leader() or names[scheduled.choice % len(names)]
         followers = [name for name in names if name != leader]
-        match strike.victim:
+        match scheduled.victim:
             case Victim.ALL:
                 return tuple(names)
             case Victim.LEADER:
                 return (leader,)
             case Victim.FOLLOWER:
-                return (followers[strike.choice % len(followers)],)
+                return (followers[scheduled.choice % len(followers)],)
 
-    async def _do(self, number: int, strike: ScheduledFault, victims: Sequence[str]) -> None:
+    async def _inject(self, number: int, scheduled: ScheduledFault, victims: Sequence[str]) -> None:
         for name in victims:
-            match strike.fault:
+            match scheduled.fault:
                 case Kill():
                     self.nodes.kill(name)
                 case Pause():
@@ -115,15 +121,15 @@ class FaultInjector:
                     await asyncio.to_thread(self.nodes.disks[name].fill, leave_bytes)
                 case _:
                     continue
-        if isinstance(strike.fault, Partition | DegradedLinks):
+        if isinstance(scheduled.fault, Partition | DegradedLinks):
             names, clients = self.nodes.names, self.clients
-            faults = network_faults_of(strike.fault, victims, names, clients, strike.choice)
+            faults = network_faults_of(scheduled.fault, victims, names, clients, scheduled.choice)
             self._network_faults[number] = faults
             self._apply_network_faults()
 
-    def _undo(self, number: int, strike: ScheduledFault, victims: Sequence[str]) -> None:
+    def _undo(self, number: int, scheduled: ScheduledFault, victims: Sequence[str]) -> None:
         for name in victims:
-            match strike.fault:
+            match scheduled.fault:
                 case Kill() | Restart():
                     self.nodes.revive(name)
                 case Pause():

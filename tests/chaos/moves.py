@@ -46,7 +46,7 @@ async def _change(nodes: Nodes, name: str, new_name: str) -> bool:
     """Request the replacement, start the new node, and return whether the change completed."""
     try:
         async with asyncio.timeout(SETTLE_SECONDS_MAX), nodes.cluster.client() as kv:
-            address = nodes.place(new_name).address
+            address = nodes.location(new_name).address
             while True:
                 try:
                     await kv.replace_member(name, new_name=new_name, address=address)

@@ -19,7 +19,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from tests.chaos.topology import NAME_PREFIX, NetworkFaults, Topology
-from tests.kit.cluster import Place
+from tests.kit.cluster import Location
 
 NAMESPACES = Path("/run/netns")
 TUN_DEVICE = Path("/dev/net/tun")
@@ -39,9 +39,9 @@ def missing() -> str:
     if not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
         return f"{TUN_DEVICE} cannot be opened"
     name = f"{NAME_PREFIX}-{os.getpid()}-probe"
-    made = command(["ip", "netns", "add", name], check=False)
-    if made.returncode:
-        return f"network namespaces are not permitted: {made.stderr.strip()}"
+    result = command(["ip", "netns", "add", name], check=False)
+    if result.returncode:
+        return f"network namespaces are not permitted: {result.stderr.strip()}"
     command(["ip", "netns", "delete", name])
     return ""
 
@@ -51,13 +51,18 @@ class NetworkError(RuntimeError):
 
 
 def command(
-    words: Sequence[str], text: str = "", *, check: bool = True
+    arguments: Sequence[str], text: str = "", *, check: bool = True
 ) -> subprocess.CompletedProcess[str]:
     done = subprocess.run(
-        words, input=text, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX, check=False
+        arguments,
+        input=text,
+        capture_output=True,
+        text=True,
+        timeout=COMMAND_SECONDS_MAX,
+        check=False,
     )
     if check and done.returncode:
-        raise NetworkError(f"{' '.join(words)}: {done.stderr.strip()}\n{text}")
+        raise NetworkError(f"{' '.join(arguments)}: {done.stderr.strip()}\n{text}")
     return done
 
 
@@ -82,7 +87,7 @@ class Network:
         topology = self.topology
         for namespace in topology.namespaces():
             command(["ip", "netns", "add", namespace])
-        batch(topology.cabling())
+        batch(topology.veth_commands())
         batch(topology.hub_setup(), topology.hub)
         for host in topology.hosts:
             batch(topology.host_setup(host), topology.namespace(host))
@@ -102,12 +107,12 @@ class Network:
         self._await_slow_path("ready")
         batch(self.topology.slow_path_setup(), self.topology.hub)
 
-    def _await_slow_path(self, word: str) -> None:
+    def _await_slow_path(self, expected: str) -> None:
         assert self._slow_path is not None
         assert self._slow_path.stdout is not None
         line = self._slow_path.stdout.readline().strip()
-        if line != word:
-            raise NetworkError(f"the slow_path process printed {line!r}, expected {word!r}")
+        if line != expected:
+            raise NetworkError(f"the slow_path process printed {line!r}, expected {expected!r}")
 
     def set(self, faults: NetworkFaults) -> None:
         """Apply the network conditions `faults`."""
@@ -124,10 +129,10 @@ class Network:
         batch(self.topology.changes(self.faults, faults), self.topology.hub)
         self.faults = faults
 
-    def place(self, host: str) -> Place:
+    def location(self, host: str) -> Location:
         """Return the address and launcher for a node on `host`."""
         namespace = self.topology.namespace(host)
-        return Place(f"{self.topology.address(host)}:{PORT}", launcher(namespace))
+        return Location(f"{self.topology.address(host)}:{PORT}", launcher(namespace))
 
     def remove(self) -> None:
         """Remove whatever has been created."""
@@ -152,13 +157,13 @@ def environment() -> dict[str, str]:
 @contextlib.contextmanager
 def network(hosts: Sequence[str], seed: int = 0) -> Iterator[Network]:
     """Create a network for the duration of the block."""
-    made = Network(Topology(os.getpid(), tuple(hosts)), seed)
+    net = Network(Topology(os.getpid(), tuple(hosts)), seed)
     sweep()
     try:
-        made.make()
-        yield made
+        net.make()
+        yield net
     finally:
-        made.remove()
+        net.remove()
 
 
 def enter(namespace: str) -> None:

@@ -42,7 +42,7 @@ class NodeLog:
     """Whether the process is serving. Before that, SIGTERM may kill it without a clean exit."""
     _stopped: bool = False
     _position: int = 0
-    _rest: str = ""
+    _partial_line: str = ""
 
     def read(self) -> None:
         """Process the lines added since the last call."""
@@ -52,11 +52,13 @@ class NodeLog:
             file.seek(self._position)
             data = file.read()
         self._position += len(data)
-        *lines, self._rest = (self._rest + data.decode(errors="replace")).split("\n")
+        *lines, self._partial_line = (self._partial_line + data.decode(errors="replace")).split(
+            "\n"
+        )
         for line in lines:
-            self._take(line)
+            self._parse_line(line)
 
-    def _take(self, line: str) -> None:
+    def _parse_line(self, line: str) -> None:
         try:
             event = json.loads(line)
         except ValueError:

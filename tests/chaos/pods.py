@@ -48,7 +48,7 @@ class Pods:
         # Without a fixed MAC address, a bridge changes it as links are added and removed.
         lines = ("link set lo up", f"link add br0 address {MAC} type bridge", "link set br0 up")
         batch([*lines, f"address add {DNS_ADDRESS}/16 dev br0"], self._bridge)
-        self._plug_in(self._sinkhole, 0)
+        self._attach(self._sinkhole, 0)
         batch(["link set eth0 up", "route add blackhole default"], self._sinkhole)
 
         def begin() -> None:
@@ -59,10 +59,10 @@ class Pods:
         thread.start()
         thread.join()
 
-    def _plug_in(self, namespace: str, number: int) -> None:
+    def _attach(self, namespace: str, number: int) -> None:
         command(["ip", "netns", "add", namespace])
-        cable = f"type veth peer name eth0 netns {namespace}"
-        batch([f"link add pod{number} netns {self._bridge} {cable}"])
+        veth = f"type veth peer name eth0 netns {namespace}"
+        batch([f"link add pod{number} netns {self._bridge} {veth}"])
         batch([f"link set pod{number} master br0 up"], self._bridge)
         # Announce new addresses by ARP, because peers may have cached the previous owner.
         enable_arp_notify = "echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify"
@@ -76,7 +76,7 @@ class Pods:
         if address:
             batch([f"address del {address}/32 dev eth0"], self._sinkhole)
         address = address or f"10.82.1.{number}"
-        self._plug_in(namespace, number)
+        self._attach(namespace, number)
         batch([f"address add {address}/16 dev eth0", "link set eth0 up"], namespace)
         self._namespaces[pod], self.addresses[pod] = namespace, address
 
@@ -106,10 +106,10 @@ class Pods:
 @contextlib.contextmanager
 def pods(directory: Path) -> Iterator[Pods]:
     """Create a pod network for the duration of the block."""
-    made = Pods(directory)
+    created = Pods(directory)
     sweep()
     with contextlib.ExitStack() as resources:
-        resources.callback(made.remove)
-        made.make()
-        resources.push(made.names.__exit__)
-        yield made
+        resources.callback(created.remove)
+        created.make()
+        resources.push(created.names.__exit__)
+        yield created

@@ -73,7 +73,7 @@ class Record:
     def line(self) -> str:
         """Return the record as a line of JSON."""
         fields = {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
-        return json.dumps({name: _plain(value) for name, value in fields.items()}) + "\n"
+        return json.dumps({name: _encode(value) for name, value in fields.items()}) + "\n"
 
     @classmethod
     def of(cls, line: str) -> "Record":
@@ -85,28 +85,28 @@ class Record:
         """
         fields = json.loads(line)
         for name in ("operation", "outcome"):
-            fields[name] = _valued(fields[name])
+            fields[name] = _decode(fields[name])
         return cls(**fields)
 
 
-def _plain(value: object) -> object:
+def _encode(value: object) -> object:
     if isinstance(value, bytes):
         return value.decode("latin-1")
     if isinstance(value, tuple):
-        return [TUPLE, *map(_plain, value)]
+        return [TUPLE, *map(_encode, value)]
     if dataclasses.is_dataclass(value):
         fields = (getattr(value, field.name) for field in dataclasses.fields(value))
-        return [type(value).__name__, *map(_plain, fields)]
+        return [type(value).__name__, *map(_encode, fields)]
     return value
 
 
-def _valued(value: object) -> object:
+def _decode(value: object) -> object:
     if isinstance(value, str):
         return value.encode("latin-1")
     if not isinstance(value, list):
         return value
     name, *parts = value
-    inner = tuple(map(_valued, parts))
+    inner = tuple(map(_decode, parts))
     return inner if name == TUPLE else TYPES[cast(str, name)](*inner)
 
 

@@ -41,7 +41,7 @@ def verdict(evidence: Evidence) -> str:
     )
 
 
-def ending_of(record: Record) -> str:
+def outcome_name(record: Record) -> str:
     """Return "acknowledged", "failed" or "unknown"."""
     return "unknown" if record.unknown else "failed" if record.error else "acknowledged"
 
@@ -85,7 +85,7 @@ def command_line(evidence: Evidence) -> str:
 
 def _metrics(evidence: Evidence) -> Iterator[str]:
     result = evidence.result
-    total = Counter(map(ending_of, evidence.records))
+    total = Counter(map(outcome_name, evidence.records))
     memory = max(evidence.resident_bytes_max.values(), default=0)
     yield "## Metrics"
     yield ""
@@ -120,17 +120,17 @@ def _faults(evidence: Evidence) -> Iterator[str]:
     yield ""
     yield "| kind | faults | median outage | longest outage |"
     yield "|---|---|---|---|"
-    families = Counter(family_of(fault.strike.fault) for fault in evidence.injected)
+    families = Counter(family_of(fault.scheduled.fault) for fault in evidence.injected)
     for family, count in sorted(families.items()):
-        of_family = [ms for b, ms in outages.items() if family_of(b.strike.fault) == family]
+        of_family = [ms for b, ms in outages.items() if family_of(b.scheduled.fault) == family]
         yield f"| {family} | {count} | {median(of_family):,.0f} ms | {max(of_family):,.0f} ms |"
     yield ""
     yield "| start | duration | fault | outage |"
     yield "|---|---|---|---|"
     for fault in evidence.injected:
         at = (fault.begin_ns - evidence.begin_ns) / 1e9
-        lasted = (fault.end_ns - fault.begin_ns) / 1e9
-        yield f"| {at:.1f} s | {lasted:.1f} s | {fault} | {outages[fault]:,.0f} ms |"
+        duration = (fault.end_ns - fault.begin_ns) / 1e9
+        yield f"| {at:.1f} s | {duration:.1f} s | {fault} | {outages[fault]:,.0f} ms |"
     yield ""
 
 

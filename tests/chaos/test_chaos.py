@@ -15,19 +15,19 @@ pytestmark = pytest.mark.timeout(300)
 
 SEED, SECONDS = 2544, 22
 """A schedule with a fault of every family, mostly aimed at the leader."""
-PATIENCE_SECONDS = 240
+WAIT_TIMEOUT_SECONDS = 240
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run ``python -m tests.chaos`` as a subprocess, because it enters a namespace."""
     need_namespaces()
-    words = [sys.executable, "-m", "tests.chaos", *arguments]
+    command = [sys.executable, "-m", "tests.chaos", *arguments]
     try:
         return subprocess.run(
-            words,
+            command,
             capture_output=True,
             text=True,
-            timeout=PATIENCE_SECONDS,
+            timeout=WAIT_TIMEOUT_SECONDS,
             check=False,
             env=environment(),
         )

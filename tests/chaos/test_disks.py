@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(120)
 
 DISK_BYTES = 96 << 20
 RESERVE_BYTES = 16 << 20
-NEARLY_BYTES = 1 << 20
+NEARLY_FULL_FREE_BYTES = 1 << 20
 WRITES_MAX = 5_000
 OPTIONS = ["--disk-reserve-bytes", str(RESERVE_BYTES), "--segment-bytes", "1MiB"]
 
@@ -64,7 +64,7 @@ async def test_leader_on_a_full_disk_rejects_writes_serves_reads_and_recovers(
     async with small_disks(tmp_path) as (cluster, disks), cluster.client() as kv:
         await kv.put("kept", "before")
         for disk in disks.values():
-            disk.fill(NEARLY_BYTES)
+            disk.fill(NEARLY_FULL_FREE_BYTES)
         await eventually(lambda: write_is_rejected(kv), "writes are rejected")
         item = await kv.get("kept")
         assert item is not None

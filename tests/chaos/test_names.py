@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.chaos.network import Network, environment, launcher, network
 from tests.chaos.permission import need_namespaces
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.kit.shell import KVORUM
 
 NODES = ("n1", "n2", "n3")
@@ -27,7 +27,7 @@ def run_on_client(net: Network, resolver: Path, *command: str) -> str:
         capture_output=True,
         text=True,
         env=environment(),
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert done.returncode == 0, done.stderr
@@ -38,7 +38,7 @@ async def test_system_resolver_returns_only_live_nodes(tmp_path: Path) -> None:
     need_namespaces()
     with network((*NODES, "client")) as net:
         addresses = [net.topology.address(name) for name in NODES]
-        cluster = Cluster(tmp_path, places=[net.place(name) for name in NODES])
+        cluster = Cluster(tmp_path, locations=[net.location(name) for name in NODES])
         resolver = tmp_path / "resolv.conf"
         servers = [f"nameserver {address}\n" for address in addresses]
         resolver.write_text("".join(servers) + "options timeout:1\n")

@@ -20,7 +20,14 @@ from tests.chaos.network import (
 from tests.chaos.permission import need_namespaces
 from tests.chaos.quality import QUEUE_SECONDS_MAX, Line, Quality
 from tests.chaos.slow_path import direction_of
-from tests.chaos.topology import NAME_PREFIX, NetworkFaults, Topology, apart, between, everywhere
+from tests.chaos.topology import (
+    NAME_PREFIX,
+    NetworkFaults,
+    Topology,
+    all_directions,
+    between,
+    both_directions,
+)
 
 HOSTS = ("n1", "n2", "n3")
 NODES = ["n1", "n2", "n3", "n4", "n5"]
@@ -47,13 +54,15 @@ print(time.monotonic() - began)
 def test_network_changes_emit_only_the_differing_rules() -> None:
     topology = Topology(4711, HOSTS)
     cut = NetworkFaults(cuts=between(["n1"], ["n2", "n3"]))
-    less = NetworkFaults(cuts=between(["n1"], ["n2"]), bad={("n2", "n3"): Quality(delay_ms=5)})
+    fewer_faults = NetworkFaults(
+        cuts=between(["n1"], ["n2"]), bad={("n2", "n3"): Quality(delay_ms=5)}
+    )
     first, second, third = (topology.address(host) for host in HOSTS)
-    assert topology.changes(cut, less) == [
+    assert topology.changes(cut, fewer_faults) == [
         f"rule del pref 10 from {first} to {third} blackhole",
         f"rule add pref 20 from {second} to {third} iif to-n2 lookup 100",
     ]
-    assert topology.changes(less, less) == []
+    assert topology.changes(fewer_faults, fewer_faults) == []
 
 
 def test_runs_of_different_processes_share_no_name_and_no_address() -> None:
@@ -69,10 +78,10 @@ def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
         return cuts_of(shape, "n2", NODES, CLIENTS, choice)
 
     others = [node for node in NODES if node != "n2"]
-    assert cuts(Shape.ISOLATED) == apart(["n2"], others)
+    assert cuts(Shape.ISOLATED) == both_directions(["n2"], others)
     assert cuts(Shape.NO_INBOUND) | cuts(Shape.NO_OUTBOUND) == cuts(Shape.ISOLATED)
     assert not cuts(Shape.NO_INBOUND) & cuts(Shape.NO_OUTBOUND)
-    assert cuts(Shape.CLIENTS) == apart(["n2"], CLIENTS)
+    assert cuts(Shape.CLIENTS) == both_directions(["n2"], CLIENTS)
     ((source, target),) = cuts(Shape.ONE_WAY)
     assert source == "n2"
     assert target in others
@@ -86,10 +95,10 @@ def test_each_partition_shape_cuts_the_expected_directions(choice: int) -> None:
 def test_degraded_links_include_clients_only_for_a_single_target() -> None:
     quality = Quality(delay_ms=5)
     one = network_faults_of(DegradedLinks(quality), ["n1"], NODES, CLIENTS, 0)
-    assert set(one.bad) == apart(["n1"], {*NODES, *CLIENTS} - {"n1"})
+    assert set(one.bad) == both_directions(["n1"], {*NODES, *CLIENTS} - {"n1"})
     assert set(
         network_faults_of(DegradedLinks(quality), NODES, NODES, CLIENTS, 0).bad
-    ) == everywhere(NODES)
+    ) == all_directions(NODES)
     assert network_faults_of(Kill(), ["n1"], NODES, CLIENTS, 0) == NetworkFaults()
     both = one | network_faults_of(Partition(Shape.CLIENTS), ["n1"], NODES, CLIENTS, 0)
     assert both.cuts
@@ -144,28 +153,28 @@ def test_only_names_of_exited_runs_count_as_abandoned() -> None:
 def hosts() -> Iterator[Network]:
     """Yield a network of three hosts that accept connections."""
     need_namespaces()
-    with network(HOSTS, seed=5) as made:
-        servers = [_python(made, host, ECHO, made.topology.address(host)) for host in HOSTS]
+    with network(HOSTS, seed=5) as created:
+        servers = [_python(created, host, ECHO, created.topology.address(host)) for host in HOSTS]
         try:
             for server in servers:
                 assert server.stdout is not None
                 assert server.stdout.readline() == "ready\n"
-            yield made
+            yield created
         finally:
             for server in servers:
                 server.kill()
                 server.communicate()
 
 
-def _python(made: Network, host: str, program: str, argument: str) -> subprocess.Popen[str]:
-    command = [*launcher(made.topology.namespace(host)), sys.executable, "-c", program, argument]
+def _python(net: Network, host: str, program: str, argument: str) -> subprocess.Popen[str]:
+    command = [*launcher(net.topology.namespace(host)), sys.executable, "-c", program, argument]
     pipe = subprocess.PIPE
     return subprocess.Popen(command, stdout=pipe, stderr=subprocess.DEVNULL, text=True)
 
 
-def reach(made: Network, source: str, target: str) -> float | None:
+def reach(net: Network, source: str, target: str) -> float | None:
     """Return the seconds that a new connection takes, or None if it fails."""
-    found = _python(made, source, DIAL, made.topology.address(target)).communicate()[0]
+    found = _python(net, source, DIAL, net.topology.address(target)).communicate()[0]
     return float(found) if found else None
 
 
@@ -176,7 +185,7 @@ def test_cuts_and_delays_affect_packets_until_removed(hosts: Network) -> None:
     assert reach(hosts, "n2", "n1") is None, "a handshake needs both directions"
     assert reach(hosts, "n1", "n3") is not None
     delayed = Quality(delay_ms=50)
-    hosts.set(NetworkFaults(bad=dict.fromkeys(apart(["n1"], ["n2"]), delayed)))
+    hosts.set(NetworkFaults(bad=dict.fromkeys(both_directions(["n1"], ["n2"]), delayed)))
     seconds = reach(hosts, "n1", "n2")
     assert seconds is not None
     assert seconds >= 0.1, "the delay applies in both directions"
@@ -203,9 +212,9 @@ def test_sweep_removes_the_namespaces_of_a_killed_run() -> None:
     )
     assert run.stdout is not None
     prefix = run.stdout.readline().strip()
-    made = [path.name for path in NAMESPACES.iterdir() if path.name.startswith(prefix)]
-    assert len(made) == 3
+    namespaces = [path.name for path in NAMESPACES.iterdir() if path.name.startswith(prefix)]
+    assert len(namespaces) == 3
     run.kill()
     run.communicate()
-    assert set(made) <= set(sweep())
+    assert set(namespaces) <= set(sweep())
     assert not [path for path in NAMESPACES.iterdir() if path.name.startswith(prefix)]

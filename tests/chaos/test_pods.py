@@ -16,7 +16,7 @@ import pytest
 from tests.chaos.network import environment
 from tests.chaos.permission import need_namespaces
 from tests.chaos.pods import SERVICE, Pods, pods
-from tests.kit.cluster import NodeProcess, Place, eventually
+from tests.kit.cluster import Location, NodeProcess, eventually
 
 NODES = ("kvorum-0", "kvorum-1", "kvorum-2")
 ADDRESSES = [f"{name}.kvorum:7400" for name in NODES]
@@ -40,8 +40,8 @@ class StatefulSet:
         """Start a pod and a node in it."""
         self.pods.start(name, address)
         arguments = ["--advertise", f"{name}.kvorum:7400", "--initial-cluster", INITIAL]
-        place = Place("0.0.0.0:7400", self.pods.launcher(name))
-        node = self._nodes[name] = NodeProcess(name, place, self._directory, arguments)
+        location = Location("0.0.0.0:7400", self.pods.launcher(name))
+        node = self._nodes[name] = NodeProcess(name, location, self._directory, arguments)
         node.start()
 
     def kill(self, name: str) -> None:
@@ -82,10 +82,10 @@ class StatefulSet:
         query = f"{name}.{SERVICE}", "A"
         before = self.pods.names.asked[query]
 
-        async def often() -> bool:
+        async def has_enough_queries() -> bool:
             return self.pods.names.asked[query] >= before + QUERIES
 
-        await eventually(often, f"DNS receives queries for {name}")
+        await eventually(has_enough_queries, f"DNS receives queries for {name}")
 
     async def connected(self, *names: str) -> None:
         """Wait until each node in `names` reports that it is connected to all others."""
@@ -117,13 +117,13 @@ def stateful_set(tmp_path: Path) -> Iterator[StatefulSet]:
     """Yield three nodes that were started together, before DNS lists any of them."""
     need_namespaces()
     with pods(tmp_path) as network:
-        made = StatefulSet(network, tmp_path)
+        created = StatefulSet(network, tmp_path)
         try:
             for name in NODES:
-                made.start(name)
-            yield made
+                created.start(name)
+            yield created
         finally:
-            made.end()
+            created.end()
 
 
 async def begin(stateful_set: StatefulSet) -> None:

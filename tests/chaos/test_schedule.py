@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 
 from tests.chaos.faults import Shape, Victim, family_of
-from tests.chaos.nemesis import DECK, FIRST_STRIKE_SECONDS, is_network_fault, plan
+from tests.chaos.nemesis import FAULT_KINDS, FIRST_FAULT_SECONDS, is_network_fault, plan
 from tests.chaos.test_chaos import SECONDS, SEED
 from tests.chaos.workload import (
     LEDGER,
@@ -35,33 +35,35 @@ def test_schedule_is_determined_by_the_seed() -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_schedule_fits_its_duration_and_process_faults_do_not_overlap(seed: int) -> None:
     seconds = 120.0
-    strikes = plan(seed, seconds)
-    assert strikes[0].at_seconds >= FIRST_STRIKE_SECONDS
-    assert all(strike.at_seconds + strike.lasts_seconds <= seconds for strike in strikes)
-    assert [s.at_seconds for s in strikes] == sorted(s.at_seconds for s in strikes)
-    hands = [strike for strike in strikes if not is_network_fault(strike.fault)]
-    for one, other in pairwise(hands):
-        assert one.at_seconds + one.lasts_seconds < other.at_seconds, (
+    schedule = plan(seed, seconds)
+    assert schedule[0].at_seconds >= FIRST_FAULT_SECONDS
+    assert all(
+        scheduled.at_seconds + scheduled.duration_seconds <= seconds for scheduled in schedule
+    )
+    assert [s.at_seconds for s in schedule] == sorted(s.at_seconds for s in schedule)
+    node_faults = [scheduled for scheduled in schedule if not is_network_fault(scheduled.fault)]
+    for one, other in pairwise(node_faults):
+        assert one.at_seconds + one.duration_seconds < other.at_seconds, (
             "process or disk faults overlap"
         )
 
 
 def test_network_faults_sometimes_overlap_other_faults() -> None:
     pairs = [pair for seed in range(10) for pair in pairwise(plan(seed, 120))]
-    assert any(one.at_seconds + one.lasts_seconds > other.at_seconds for one, other in pairs)
+    assert any(one.at_seconds + one.duration_seconds > other.at_seconds for one, other in pairs)
 
 
 def test_long_schedule_covers_every_fault_kind_and_target() -> None:
-    strikes = plan(1, 1200)
-    assert {family_of(strike.fault) for strike in strikes} == FAMILIES
-    assert {strike.victim for strike in strikes} == set(Victim)
-    shapes = {strike.fault.shape for strike in strikes if hasattr(strike.fault, "shape")}
+    schedule = plan(1, 1200)
+    assert {family_of(scheduled.fault) for scheduled in schedule} == FAMILIES
+    assert {scheduled.victim for scheduled in schedule} == set(Victim)
+    shapes = {scheduled.fault.shape for scheduled in schedule if hasattr(scheduled.fault, "shape")}
     assert shapes == set(Shape)
-    assert len(strikes) > 2 * len(DECK)
+    assert len(schedule) > 2 * len(FAULT_KINDS)
 
 
 def test_smoke_test_schedule_covers_every_fault_family() -> None:
-    families = {family_of(strike.fault) for strike in plan(SEED, SECONDS)}
+    families = {family_of(scheduled.fault) for scheduled in plan(SEED, SECONDS)}
     assert families == FAMILIES, "choose another seed"
 
 

@@ -84,7 +84,7 @@ class Topology:
         """Return all namespaces of the run, with the hub last."""
         return (*map(self.namespace, self.hosts), self.hub)
 
-    def cabling(self) -> list[str]:
+    def veth_commands(self) -> list[str]:
         """Return ``ip`` batch lines that create the veth pairs between existing namespaces."""
         return [
             f"link add to-{host} netns {self.hub} type veth peer name eth0 "
@@ -127,16 +127,18 @@ class Topology:
         lines = []
         for action, cuts in (("del", before.cuts - after.cuts), ("add", after.cuts - before.cuts)):
             lines += [f"rule {action} {self._cut(direction)}" for direction in sorted(cuts)]
-        was, becomes = set(before.bad), set(after.bad)
-        for action, bad in (("del", was - becomes), ("add", becomes - was)):
-            lines += [f"rule {action} {self._detour(direction)}" for direction in sorted(bad)]
+        old_bad, new_bad = set(before.bad), set(after.bad)
+        for action, bad in (("del", old_bad - new_bad), ("add", new_bad - old_bad)):
+            lines += [
+                f"rule {action} {self._slow_path_rule(direction)}" for direction in sorted(bad)
+            ]
         return lines
 
     def _cut(self, direction: Direction) -> str:
         source, target = map(self.address, direction)
         return f"pref {CUT_PREFERENCE} from {source} to {target} blackhole"
 
-    def _detour(self, direction: Direction) -> str:
+    def _slow_path_rule(self, direction: Direction) -> str:
         """Return the rule that routes `direction` through the slow path.
 
         It matches only the host's own interface, so that forwarded packets do not loop back.
@@ -149,23 +151,23 @@ class Topology:
 # --- Sets of directions ---
 
 
-def between(ones: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
-    """Return every direction from a host in `ones` to a host in `others`.
+def between(sources: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
+    """Return every direction from a host in `sources` to a host in `others`.
 
     >>> sorted(between(["a"], ["b", "c"]))
     [('a', 'b'), ('a', 'c')]
     """
     others = tuple(others)
-    return frozenset((one, other) for one in ones for other in others if one != other)
+    return frozenset((one, other) for one in sources for other in others if one != other)
 
 
-def apart(ones: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
+def both_directions(sources: Iterable[str], others: Iterable[str]) -> frozenset[Direction]:
     """Return both directions between two sets of hosts."""
-    ones, others = tuple(ones), tuple(others)
-    return between(ones, others) | between(others, ones)
+    sources, others = tuple(sources), tuple(others)
+    return between(sources, others) | between(others, sources)
 
 
-def everywhere(hosts: Iterable[str]) -> frozenset[Direction]:
+def all_directions(hosts: Iterable[str]) -> frozenset[Direction]:
     """Return every direction among `hosts`."""
     hosts = tuple(hosts)
     return between(hosts, hosts)

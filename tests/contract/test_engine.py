@@ -143,14 +143,14 @@ def test_interleaved_snapshot_reads_are_independent(engine: Engine) -> None:
 
     forwards = snapshot.scan(key(1, "a"), key(1, "z"))
     backwards = snapshot.scan(key(1, "a"), key(1, "z"), reverse=True)
-    met: tuple[list[Row], list[Row]] = ([], [])
+    scanned: tuple[list[Row], list[Row]] = ([], [])
     for row, other in zip(forwards, backwards, strict=True):
         assert snapshot.get(key(1, "c")) == b"c"
         assert snapshot.get(key(1, "cc")) is None
-        met[0].append(row)
-        met[1].append(other)
+        scanned[0].append(row)
+        scanned[1].append(other)
 
-    assert met == (before, before[::-1])
+    assert scanned == (before, before[::-1])
 
 
 def test_open_scans_continue_after_the_snapshot_is_closed(engine: Engine) -> None:
@@ -259,8 +259,8 @@ class Model:
 
     def close_snapshot(self) -> None:
         if self.snapshots:
-            place = self.randomness.randrange(len(self.snapshots))
-            self.snapshots.pop(place)[0].close()
+            index = self.randomness.randrange(len(self.snapshots))
+            self.snapshots.pop(index)[0].close()
 
     def open_scan(self) -> None:
         start, end = self.key(), self.key()

@@ -47,8 +47,8 @@ class Kind:
     """A state machine factory, command batches to apply, and a query for the result."""
 
     make: Callable[[Overlay], StateMachine]
-    story: tuple[tuple[Submission, ...], ...]
-    question: Query
+    batches: tuple[tuple[Submission, ...], ...]
+    result_query: Query
 
 
 def put(key: bytes, value: bytes) -> Submission:
@@ -62,7 +62,7 @@ def in_session(sequence: int) -> Submission:
 
 KV = Kind(
     make=lambda overlay: KvMachine(space=SPACE, overlay=overlay, config=Config(), group=1),
-    story=(
+    batches=(
         (Submission(session_open=SessionOpen()),),
         (in_session(1), in_session(2), in_session(1)),
         (put(b"a", b"1"), put(b"b", b"2"), Submission(delete=Delete(key=b"a"))),
@@ -81,7 +81,7 @@ KV = Kind(
         ),
         (Submission(lease_expire=LeaseExpire(leases=[5])),),
     ),
-    question=Query(range=Range(key=b"", range_end=b"\x00")),
+    result_query=Query(range=Range(key=b"", range_end=b"\x00")),
 )
 
 BOOTSTRAP = Bootstrap(
@@ -100,14 +100,14 @@ CATALOG = Kind(
     make=lambda overlay: CatalogMachine(
         space=SPACE, overlay=overlay, config=Config(), bootstrap=BOOTSTRAP
     ),
-    story=(
+    batches=(
         (member(1, 2), member(9, 2)),
         (Submission(raise_level=RaiseLevel(level=2)),),
         (member(2, 2), Submission(raise_level=RaiseLevel(level=2)), Submission()),
         (),
         (put(b"a", b"not here"),),
     ),
-    question=Query(members=MembersQuery()),
+    result_query=Query(members=MembersQuery()),
 )
 
 
@@ -119,7 +119,7 @@ def kind(request: pytest.FixtureRequest) -> Kind:
 
 def entries(scenario: Sequence[Sequence[Submission]]) -> list[Entry]:
     """Return `scenario` as log entries. The catalog's log starts with an election no-op."""
-    log = [Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")] if scenario is CATALOG.story else []
+    log = [Entry(1, 1, EntryKind.NO_OP, 0, 1, b"")] if scenario is CATALOG.batches else []
     for submissions in scenario:
         payload = CommandBatch(submissions=submissions).SerializeToString()
         index = len(log) + 1
@@ -139,7 +139,7 @@ def answer(machine: StateMachine, query: Query) -> Result:
 
 def test_every_submission_has_one_result_that_can_be_parsed(kind: Kind) -> None:
     machine = kind.make(Overlay(MemoryEngine()))
-    for entry in entries(kind.story):
+    for entry in entries(kind.batches):
         results = machine.apply(entry)
         expected = parse_batch(entry.payload) if entry.kind is EntryKind.COMMANDS else []
         assert len(results) == len(expected)
@@ -150,13 +150,13 @@ def test_rows_do_not_depend_on_parsing_or_flush_frequency(kind: Kind) -> None:
     leader, follower = MemoryEngine(), MemoryEngine()
     leader_overlay, follower_overlay = Overlay(leader), Overlay(follower)
     leading, following = kind.make(leader_overlay), kind.make(follower_overlay)
-    for entry in entries(kind.story):
+    for entry in entries(kind.batches):
         parsed = parse_batch(entry.payload) if entry.kind is EntryKind.COMMANDS else None
         assert leading.apply(entry, parsed) == following.apply(entry)
         leader_overlay.flush()
     follower_overlay.flush()
     assert rows(leader) == rows(follower)
-    assert answer(leading, kind.question) == answer(following, kind.question)
+    assert answer(leading, kind.result_query) == answer(following, kind.result_query)
 
 
 def test_applied_index_is_written_atomically_with_its_entry(kind: Kind) -> None:
@@ -164,7 +164,7 @@ def test_applied_index_is_written_atomically_with_its_entry(kind: Kind) -> None:
     overlay = Overlay(engine)
     machine = kind.make(overlay)
     overlay.flush()
-    for entry in entries(kind.story):
+    for entry in entries(kind.batches):
         before = rows(engine)
         machine.apply(entry)
         assert rows(engine) == before, "nothing is written before the turn's one write"
@@ -175,13 +175,13 @@ def test_applied_index_is_written_atomically_with_its_entry(kind: Kind) -> None:
 
 
 def test_machine_reloaded_from_rows_behaves_identically(kind: Kind) -> None:
-    log = entries(kind.story)
+    log = entries(kind.batches)
     for crash in range(len(log)):
         steady, crashing = MemoryEngine(), MemoryEngine()
         steady_overlay, crashing_overlay = Overlay(steady), Overlay(crashing)
         undisturbed, machine = kind.make(steady_overlay), kind.make(crashing_overlay)
-        for place, entry in enumerate(log):
-            if place == crash:
+        for position, entry in enumerate(log):
+            if position == crash:
                 crashing_overlay = Overlay(crashing)
                 machine = kind.make(crashing_overlay)
             assert undisturbed.apply(entry) == machine.apply(entry)
@@ -189,13 +189,13 @@ def test_machine_reloaded_from_rows_behaves_identically(kind: Kind) -> None:
             crashing_overlay.flush()
         assert rows(steady) == rows(crashing)
         assert undisturbed.status() == machine.status()
-        assert answer(undisturbed, kind.question) == answer(machine, kind.question)
+        assert answer(undisturbed, kind.result_query) == answer(machine, kind.result_query)
         machine.check_invariants()
 
 
 def test_unflushed_entries_replay_with_the_same_results(kind: Kind) -> None:
     engine = MemoryEngine()
-    log = entries(kind.story)
+    log = entries(kind.batches)
     overlay = Overlay(engine)
     machine = kind.make(overlay)
     machine.apply(log[0])
@@ -211,10 +211,10 @@ def test_a_payload_that_does_not_parse_moves_the_applied_index_only(kind: Kind) 
     engine = MemoryEngine()
     overlay = Overlay(engine)
     machine = kind.make(overlay)
-    before = answer(machine, kind.question)
+    before = answer(machine, kind.result_query)
     assert machine.apply(Entry(1, 2, EntryKind.COMMANDS, 7, 1, b"\xff")) == []
     overlay.flush()
-    assert answer(machine, kind.question) == before
+    assert answer(machine, kind.result_query) == before
     status = machine.status()
     assert (status.applied_index, status.applied_term, status.log_time) == (1, 2, 7)
 
@@ -258,14 +258,14 @@ def test_rows_and_results_do_not_depend_on_the_engine(kind: Kind, tmp_path: Path
     in_memory = MemoryEngine()
     overlays = [Overlay(engine) for engine in (on_disk, in_memory)]
     first, second = (kind.make(overlay) for overlay in overlays)
-    for entry in entries(kind.story):
+    for entry in entries(kind.batches):
         assert first.apply(entry) == second.apply(entry)
         first.collect_garbage()
         second.collect_garbage()
         for overlay in overlays:
             overlay.flush()
     assert rows(on_disk) == rows(in_memory)
-    assert answer(first, kind.question) == answer(second, kind.question)
+    assert answer(first, kind.result_query) == answer(second, kind.result_query)
     on_disk.close()
 
 
@@ -278,6 +278,6 @@ def test_spaces_in_one_engine_are_isolated() -> None:
         machine.apply(entries([(put(b"a", b"mine"),)])[0])
         overlay.flush()
     for machine in machines:
-        assert answer(machine, KV.question).range.count == 1
+        assert answer(machine, KV.result_query).range.count == 1
         assert answer(machine, Query(get=Get(key=b"a"))).get.item.version == 1
         machine.check_invariants()

@@ -138,13 +138,13 @@ class Kubelet:
         for pod in (await self._api.call("GET", self.path))["items"]:
             await self._sync(pod)
 
-    async def until(self, condition: Callable[[], bool], what: str) -> None:
-        """Wait until `condition` is true. `what` describes it in the timeout message."""
+    async def until(self, condition: Callable[[], bool], description: str) -> None:
+        """Wait until `condition` is true. `description` describes it in the timeout message."""
 
         async def is_true() -> bool:
             return condition()
 
-        await eventually(is_true, what)
+        await eventually(is_true, description)
 
     def ready(self) -> list[str]:
         """Return the sorted names of the ready pods."""

@@ -19,7 +19,7 @@ from bench.server_process import until_listening
 from kvorum import TLS, AsyncClient
 from tests.deploy.tools import run
 from tests.integration.dns_server import DnsServer
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, Place, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Location, NodeProcess, eventually
 
 NAMESPACE = "storage"
 DOMAIN = f"{NAMESPACE}.svc.cluster.local"
@@ -75,7 +75,7 @@ class Pods:
             if variable.startswith("KVORUM_") and variable != "KVORUM_ENDPOINTS"
         ]
         options += [expand(word, variables) for word in container["args"]]
-        node = NodeProcess(name, Place(f"{host}:7400"), self._directory, options)
+        node = NodeProcess(name, Location(f"{host}:7400"), self._directory, options)
         node.start()
         self.nodes.append(node)
         return node
@@ -94,13 +94,13 @@ class Pods:
     def client(self) -> AsyncClient:
         """Return a client configured like `kubectl exec kvorum-0 -- kvorum`."""
         endpoints = environment_of(self._container("kvorum-0"), "kvorum-0")["KVORUM_ENDPOINTS"]
-        return AsyncClient(endpoints, timeout=PATIENCE_SECONDS, tls=TLS(*self._client_files()))
+        return AsyncClient(endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=TLS(*self._client_files()))
 
     def run_cli(self, *arguments: str) -> None:
         """Run `kvorum` with the variables of kvorum-0, and assert that it succeeds."""
         variables = environment_of(self._container("kvorum-0"), "kvorum-0")
         settings = [f"{name}={value}" for name, value in variables.items()]
-        timeout = f"--timeout={PATIENCE_SECONDS}"
+        timeout = f"--timeout={WAIT_TIMEOUT_SECONDS}"
         run("env", *settings, sys.executable, "-m", "kvorum", timeout, *arguments)
 
     async def status_of(self, host: str, path: str) -> int:

@@ -17,7 +17,7 @@ from kvorum import TLS, AsyncClient, PermissionDenied
 from kvorum_server.config import Config
 from kvorum_server.options import load
 from tests.deploy.tools import DEPLOY
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.unit.project.test_docs import ROOT
 
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text()
@@ -120,7 +120,7 @@ class ComposeCluster(Cluster):
     def client_of(self, user: str) -> AsyncClient:
         """Return a client with the certificate that the Compose file created for `user`."""
         files = [str(self.tls / name) for name in ("ca.pem", f"{user}.pem", f"{user}.key")]
-        return AsyncClient(self.endpoints, tls=TLS(*files), timeout=PATIENCE_SECONDS)
+        return AsyncClient(self.endpoints, tls=TLS(*files), timeout=WAIT_TIMEOUT_SECONDS)
 
 
 @pytest.fixture
@@ -157,8 +157,8 @@ def test_docker_build_context_contains_only_sources() -> None:
     tracked = subprocess.run(
         ["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=True
     )
-    tops = {Path(file).parts[0] for file in tracked.stdout.splitlines()}
-    assert allowed <= tops
+    top_directories = {Path(file).parts[0] for file in tracked.stdout.splitlines()}
+    assert allowed <= top_directories
     wheel = re.findall(r'"(\w+)/kvorum\w*"', (ROOT / "pyproject.toml").read_text())
     assert {*wheel, "pyproject.toml", "tools", "requirements"} <= allowed
     assert not any(fnmatch.fnmatch(one, "tests*") for one in allowed)

@@ -101,14 +101,14 @@ def make_secret(directory: Path, context_namespace: str, *arguments: str) -> Any
     }
     (directory / "kubeconfig").write_text(yaml.safe_dump(config))
     programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    made = subprocess.run(
+    result = subprocess.run(
         [KUBERNETES / "certificates.sh", *arguments],
         cwd=directory,
         env=os.environ | {"PATH": programs, "KUBECONFIG": str(directory / "kubeconfig")},
         stdout=subprocess.PIPE,
         check=True,
     )
-    return yaml.safe_load(made.stdout)
+    return yaml.safe_load(result.stdout)
 
 
 def test_renewal_uses_namespace_of_the_context_and_keeps_all_pods(tmp_path: Path) -> None:
@@ -144,9 +144,9 @@ def run_pods(pod: Any, directory: Path, volume_of: Callable[[str, str], Path]) -
         for path, local in paths.items():
             text = re.sub(f"(?<=[ =]){path}/", f"{local}/", text)
         (directory / f"{name}.yaml").write_text(text)
-    alone = ["unshare", "--net", "--mount", "--propagation", "private"]
+    unshare = ["unshare", "--net", "--mount", "--propagation", "private"]
     done = subprocess.run(
-        [*alone, sys.executable, "-m", "tests.deploy.pods", str(directory)],
+        [*unshare, sys.executable, "-m", "tests.deploy.pods", str(directory)],
         cwd=DEPLOY.parent,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

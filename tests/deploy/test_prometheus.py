@@ -31,18 +31,18 @@ CONFIG = DEPLOY / "prometheus/prometheus.yml"
 RULES = DEPLOY / "prometheus/kvorum.rules.yml"
 FIRING_TESTS = DEPLOY / "prometheus/kvorum.rules.test.yml"
 HEALTHY_TESTS = DEPLOY / "prometheus/kvorum.rules.healthy.test.yml"
-FOR_THREE_HOURS = (
+SUSTAINED_FIRING_QUERY = (
     'max without (alertstate) (count_over_time(ALERTS{alertstate="firing"}[3h])) >= bool 90'
 )
-EVER = 'count_over_time(ALERTS{alertstate="firing"}[1d])'
-OF_THE_MACHINE = (
+EVER_FIRED_QUERY = 'count_over_time(ALERTS{alertstate="firing"}[1d])'
+MACHINE_DEPENDENT_ALERTS = (
     "KvorumDiskFilling",
     "KvorumSlowSyncs",
     "KvorumStandsStill",
     "KvorumLeaderKeepsChanging",
 )
 """Alerts that other load on the test machine's disk or CPUs can trigger."""
-OF_THE_CLUSTER = ("job", "instance", "group", "peer", "version")
+CLUSTER_SPECIFIC_LABELS = ("job", "instance", "group", "peer", "version")
 """Labels whose values differ between clusters."""
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
 
@@ -100,10 +100,10 @@ def test_each_alert_has_a_description_and_a_valid_manual_link() -> None:
     assert len(alerts) > 10
     for alert in alerts:
         assert alert["labels"]["severity"] in {"critical", "warning"}
-        about = alert["annotations"]
-        assert about.keys() == {"summary", "description", "manual"}
-        page, _, heading = about["manual"].partition("#")
-        assert heading in anchors(ROOT / page), f"{alert['alert']}: {about['manual']}"
+        annotations = alert["annotations"]
+        assert annotations.keys() == {"summary", "description", "manual"}
+        page, _, heading = annotations["manual"].partition("#")
+        assert heading in anchors(ROOT / page), f"{alert['alert']}: {annotations['manual']}"
 
 
 def test_manual_lists_each_alert_with_its_severity() -> None:
@@ -152,7 +152,7 @@ def test_alert_has_a_firing_test_and_a_healthy_test(alert: str) -> None:
         for case in cases(FIRING_TESTS)
         for check in case["promql_expr_test"]
         for sample in check["exp_samples"]
-        if check["expr"] == FOR_THREE_HOURS and sample["value"] == 1
+        if check["expr"] == SUSTAINED_FIRING_QUERY and sample["value"] == 1
     }
     assert alert in uninterrupted, f"add a case with *for_three_hours to {FIRING_TESTS.name}"
     (expression,) = (rule["expr"] for rule in rules() if rule.get("alert") == alert)
@@ -161,7 +161,7 @@ def test_alert_has_a_firing_test_and_a_healthy_test(alert: str) -> None:
         needed <= {parse_series(one["series"])[0] for one in case["input_series"]}
         for case in cases(HEALTHY_TESTS)
         for check in case["promql_expr_test"]
-        if check["expr"] == EVER and not check["exp_samples"]
+        if check["expr"] == EVER_FIRED_QUERY and not check["exp_samples"]
     ), f"a case in {HEALTHY_TESTS.name} needs series of {needed}"
 
 
@@ -181,8 +181,8 @@ def test_grafana_finds_the_dashboard_and_its_data() -> None:
     assert board["uid"] == "kvorum"
     numbers = [panel["id"] for panel in board["panels"]]
     assert len(set(numbers)) == len(numbers)
-    places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in board["panels"]]
-    assert len(set(places)) == len(places), "panels must not overlap"
+    positions = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in board["panels"]]
+    assert len(set(positions)) == len(positions), "panels must not overlap"
     provisioning = DEPLOY / "grafana/provisioning"
     (source,) = yaml.safe_load((provisioning / "datasources/prometheus.yaml").read_text())[
         "datasources"
@@ -226,7 +226,8 @@ class Prometheus:
             firing[:] = sorted(
                 (alert["labels"]["alertname"], alert["annotations"]["summary"])
                 for alert in (await self.request("alerts"))["alerts"]
-                if alert["state"] == "firing" and alert["labels"]["alertname"] not in OF_THE_MACHINE
+                if alert["state"] == "firing"
+                and alert["labels"]["alertname"] not in MACHINE_DEPENDENT_ALERTS
             )
             if [name for name, _ in firing] != sorted(names):
                 return False
@@ -289,14 +290,14 @@ async def watching(cluster: GuardedCluster, directory: Path) -> AsyncIterator[Pr
         process.wait()
 
 
-async def unreal_series(prometheus: Prometheus) -> set[str]:
+async def missing_series(prometheus: Prometheus) -> set[str]:
     """Return the input series of the promtool tests that differ from all scraped series in their
     name, their label names or the value of a label that does not depend on the cluster.
     """
     real = [one["metric"] for one in await prometheus.query('{job="kvorum"}')]
 
-    def is_real(name: str, labels: dict[str, str]) -> bool:
-        fixed = {key: value for key, value in labels.items() if key not in OF_THE_CLUSTER}
+    def is_exported(name: str, labels: dict[str, str]) -> bool:
+        fixed = {key: value for key, value in labels.items() if key not in CLUSTER_SPECIFIC_LABELS}
         return any(
             fixed.items() <= one.items()
             and labels.keys() <= one.keys()
@@ -309,26 +310,26 @@ async def unreal_series(prometheus: Prometheus) -> set[str]:
         one["series"]
         for case in (*cases(FIRING_TESTS), *cases(HEALTHY_TESTS))
         for one in case["input_series"]
-        if not is_real(*parse_series(one["series"]))
+        if not is_exported(*parse_series(one["series"]))
     }
 
 
 async def assert_all_is_measured(prometheus: Prometheus) -> None:
     """Wait until all panels have data and all series of the promtool tests exist."""
-    expressions, unreal = set(dashboard_expressions()), set()
+    expressions, missing = set(dashboard_expressions()), set()
 
     async def is_measured() -> bool:
-        nonlocal unreal
+        nonlocal missing
         for expression in tuple(expressions):
             if "changes(" in expression or await prometheus.query(expression):
                 expressions.discard(expression)
-        unreal = await unreal_series(prometheus)
-        return not expressions and not unreal
+        missing = await missing_series(prometheus)
+        return not expressions and not missing
 
     try:
         await eventually(is_measured, "all queries and series have data")
     except AssertionError:
-        pytest.fail(f"no node provides data for {expressions | unreal}")
+        pytest.fail(f"no node provides data for {expressions | missing}")
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from kvorum_server.options import load
 from tests.chaos.permission import need_mounts
 from tests.deploy.tools import DEPLOY, need, need_root, run
 from tests.kit.certificates import Authority
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
 from tests.unit.project.test_docs import ROOT
 
 SYSTEMD = DEPLOY / "systemd"
@@ -187,11 +187,11 @@ def command_of_unit(machine: Path, user: str) -> Sequence[str | Path]:
     limits = [f"--nofile={files_max}", f"--core={unit['LimitCORE']}"]
     assert unit["CapabilityBoundingSet"] == unit["AmbientCapabilities"] == ""
     identity = ["--reuid", user, "--regid", user, "--clear-groups"]
-    powers = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
+    privilege_options = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
     start = unit["ExecStart"].replace(CONFIG, "/var/lib/kvorum.toml").split()
     return [
         *sandbox(machine),
-        *("prlimit", *limits, "setpriv", *identity, *powers, PYTHON, *start),
+        *("prlimit", *limits, "setpriv", *identity, *privilege_options, PYTHON, *start),
     ]
 
 
@@ -216,7 +216,7 @@ async def test_a_cluster_runs_as_the_units_start_it(machines: UnitCluster) -> No
     assert re.search(r"^CapBnd:\t0+$", status, re.MULTILINE)
     assert not re.search(r"^Uid:\t0\t", status, re.MULTILINE)
     first.terminate()
-    assert first.wait(PATIENCE_SECONDS) == 0, machines.logs[0].read_text()
+    assert first.wait(WAIT_TIMEOUT_SECONDS) == 0, machines.logs[0].read_text()
     await machines.ready()
 
 

@@ -9,7 +9,7 @@ import dns.rcode
 
 from bench.server_process import ServerProcess, until_listening
 from kvorum import AsyncClient
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, free_ports
 from tests.kit.programs import require
 
 COREFILE = """
@@ -34,7 +34,7 @@ async def test_dns_records_follow_the_keys(
 
     async def resolve(name: str) -> tuple[str, list[str]]:
         query = dns.message.make_query(name, "A")
-        response = await dns.asyncquery.tcp(query, "127.0.0.1", PATIENCE_SECONDS, port)
+        response = await dns.asyncquery.tcp(query, "127.0.0.1", WAIT_TIMEOUT_SECONDS, port)
         addresses = sorted(str(record) for records in response.answer for record in records)
         return dns.rcode.to_text(response.rcode()), addresses
 

@@ -15,7 +15,7 @@ import pytest
 from kvorum_server.etcd.keyspace import ETCD_VERSION
 from tests.integration.test_audit_log import Audit
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -26,7 +26,7 @@ from tests.kit.etcd_server import running_etcd
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 from tests.kit.programs import require
 
-VARYING = (
+NORMALIZATIONS = (
     (r'"(cluster_id|member_id|raft_term|ID|id|lease|leader)":-?\d+', r'"\1":N'),
     (r"(https?://)?127\.0\.0\.1:\d+", "ADDRESS"),
     (r"\b[0-9a-f]{11,16}\b|(?<=job/)\w+|(?<=boss/)\w+", "ID"),
@@ -50,7 +50,7 @@ class Etcdctl:
         process = await asyncio.create_subprocess_exec(
             require("etcdctl"),
             *("--endpoints", self.endpoints, *self._options),
-            *(f"--{kind}-timeout={PATIENCE_SECONDS}s" for kind in ("dial", "command")),
+            *(f"--{kind}-timeout={WAIT_TIMEOUT_SECONDS}s" for kind in ("dial", "command")),
             *shlex.split(command),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
@@ -80,13 +80,13 @@ class Etcdctl:
     async def read(self, process: asyncio.subprocess.Process, count: int) -> list[str]:
         """Return the next `count` lines that the background `process` prints."""
         assert process.stdout is not None
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
             lines = [(await process.stdout.readline()).decode().rstrip("\n") for _ in range(count)]
         self._record("\n".join(lines))
         return lines
 
     def _record(self, text: str) -> None:
-        for pattern, replacement in VARYING:
+        for pattern, replacement in NORMALIZATIONS:
             text = re.sub(pattern, replacement, text)
         self.transcript += text.splitlines()
 
@@ -427,18 +427,19 @@ async def test_node_without_the_partition_reports_its_leader(tmp_path: Path) -> 
 
 async def test_members_are_promoted_moved_and_removed(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 2) as cluster, cluster.client() as kv:
-        ctl, (place, other) = Etcdctl(cluster.endpoints), loopback(2)
-        joining = NodeProcess("n3", place, tmp_path, ["--join", cluster.endpoints])
+        ctl, (location, other) = Etcdctl(cluster.endpoints), loopback(2)
+        joining = NodeProcess("n3", location, tmp_path, ["--join", cluster.endpoints])
         cluster.nodes.append(joining)
-        await kv.add_member("n3", place.address, learner=True)
+        await kv.add_member("n3", location.address, learner=True)
         joining.start()
 
         async def is_settled() -> bool:
             return (await kv.membership()).settled
 
         async def is_listed() -> bool:
-            return f"n3, http://{place.address}, http://{place.address}, true" in await ctl.run(
-                "member list"
+            return (
+                f"n3, http://{location.address}, http://{location.address}, true"
+                in await ctl.run("member list")
             )
 
         await eventually(is_listed, "the learner is listed")

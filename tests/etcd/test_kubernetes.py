@@ -23,7 +23,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvorum import Compacted
 from kvorum_proto.net.tls import TlsFiles
 from tests.kit.api_server import ApiClient, ApiError, ApiServer, Object, config_map
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, NodeProcess, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, NodeProcess, eventually
 from tests.kit.guarded import GuardedCluster
 from tests.kit.programs import require
 
@@ -152,7 +152,7 @@ def version_of(item: Object) -> str:
 
 
 async def take(events: AsyncIterator[Object], count: int) -> list[Object]:
-    async with asyncio.timeout(PATIENCE_SECONDS):
+    async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
         return [await anext(events) for _ in range(count)]
 
 
@@ -405,7 +405,7 @@ async def test_killing_leaders_loses_no_object_and_no_watch_event(
         writers.is_stopped = True
         await asyncio.gather(*workers)
         last = await api.call("POST", config_maps, config_map("last"))
-        await asyncio.wait_for(watcher, PATIENCE_SECONDS)
+        await asyncio.wait_for(watcher, WAIT_TIMEOUT_SECONDS)
 
     listed = await api.call(
         "GET", config_maps, resourceVersion=version_of(last), resourceVersionMatch="Exact"

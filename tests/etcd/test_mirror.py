@@ -20,8 +20,8 @@ from kvorum_proto import etcd_pb2 as etcd
 from tests.integration.test_readme import ROOT, run, steps
 from tests.kit.certificates import Authority
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
     UNREACHABLE,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     eventually,
     run_program,
@@ -109,7 +109,7 @@ def check_mirror(source: Any, destination: Any, *options: str, code: int = 0) ->
     return done.stdout + done.stderr
 
 
-class Following:
+class MirrorProcess:
     """A mirror that runs in the background and prints JSON."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
@@ -118,7 +118,7 @@ class Following:
     async def until(self, condition: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         """Return the next progress report that satisfies `condition`."""
         assert self.process.stdout is not None
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
             async for line in self.process.stdout:
                 if condition(report := json.loads(line)):
                     return report
@@ -129,12 +129,12 @@ class Following:
 
     async def ended(self) -> tuple[int | None, str]:
         """Wait for the process to exit, and return its exit code and its standard error."""
-        _, errors = await asyncio.wait_for(self.process.communicate(), PATIENCE_SECONDS)
+        _, errors = await asyncio.wait_for(self.process.communicate(), WAIT_TIMEOUT_SECONDS)
         return self.process.returncode, errors.decode()
 
 
 @asynccontextmanager
-async def following(source: Any, destination: Any, *options: str) -> AsyncIterator[Following]:
+async def following(source: Any, destination: Any, *options: str) -> AsyncIterator[MirrorProcess]:
     """Run a mirror during the block, and then kill it with SIGKILL."""
     endpoints = [getattr(side, "endpoints", side) for side in (source, destination)]
     command = [*KVORUM, "mirror", *endpoints, "-o", "json", *options]
@@ -142,18 +142,18 @@ async def following(source: Any, destination: Any, *options: str) -> AsyncIterat
         *command, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
     try:
-        yield Following(process)
+        yield MirrorProcess(process)
     finally:
         if process.returncode is None:
             process.kill()
             await process.communicate()
 
 
-async def until(condition: Callable[[], object], what: str) -> None:
+async def until(condition: Callable[[], object], description: str) -> None:
     async def holds() -> bool:
         return bool(condition())
 
-    await eventually(holds, what)
+    await eventually(holds, description)
 
 
 async def until_equal(source: Server, destination: Server) -> None:
@@ -428,7 +428,7 @@ async def test_tls_and_users_differ_between_sides(tmp_path: Path) -> None:
             start_etcd(
                 stack, [*command, "--cert-file", served.certificate, "--key-file", served.key]
             )
-            for words in (
+            for arguments in (
                 ["put", "a/key", "value"],
                 ["user", "add", "root:unused"],
                 ["user", "add", "reader:etcd's secret"],
@@ -437,7 +437,7 @@ async def test_tls_and_users_differ_between_sides(tmp_path: Path) -> None:
                 ["user", "grant-role", "reader", "reader"],
                 ["auth", "enable"],
             ):
-                subprocess.run([*etcdctl, *words], check=True, capture_output=True)
+                subprocess.run([*etcdctl, *arguments], check=True, capture_output=True)
             options = ["--prefix", "a/", "--destination-tls-ca", own.ca]
             options += ["--destination-tls-certificate", admin.certificate]
             options += ["--destination-tls-key", admin.key, "--source-tls-ca"]

@@ -18,7 +18,7 @@ import pytest
 
 from kvorum import AsyncClient
 from tests.etcd.python_clients import SYSTEM_PYTHON, require_packages, require_postgresql
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, free_ports, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, free_ports, running_cluster
 
 SETTINGS = {
     "ttl": 20,  # Patroni's minimum
@@ -119,7 +119,7 @@ class Database:
         self.primary: Member | None = None
         self._rows = 0
 
-    async def wait_until(self, condition: Callable[[], Awaitable[bool]], what: str) -> None:
+    async def wait_until(self, condition: Callable[[], Awaitable[bool]], description: str) -> None:
         deadline = time.monotonic() + STEP_SECONDS_MAX
         while True:
             primaries = [one for one in self.members if await one.is_primary()]
@@ -128,7 +128,7 @@ class Database:
             self.primary = primaries[-1] if primaries else None
             if await condition():
                 return
-            assert time.monotonic() < deadline, f"timed out waiting until {what}"
+            assert time.monotonic() < deadline, f"timed out waiting until {description}"
             await asyncio.sleep(POLL_SECONDS)
 
     async def status(self, member: Member) -> dict:
@@ -166,12 +166,12 @@ class Database:
     async def all_renew_their_leases(self, kv: AsyncClient) -> None:
         """Wait until the lease of every member lasts longer than it could without a renewal."""
         leases = [(await kv.get(f"/service/test/members/{one.name}")).lease for one in self.members]
-        unrenewed_end = time.monotonic() + SETTINGS["ttl"]
+        lease_expiry = time.monotonic() + SETTINGS["ttl"]
 
         async def are_renewed() -> bool:
             now = time.monotonic()
             remaining = [(await kv.lease_info(lease)).remaining for lease in leases]
-            return now + min(remaining) > unrenewed_end + 2
+            return now + min(remaining) > lease_expiry + 2
 
         await self.wait_until(are_renewed, "every member has renewed its lease")
 
@@ -190,7 +190,7 @@ async def running_database(cluster: Cluster, logs: Path) -> AsyncIterator[Databa
             for member in members:
                 stack.push_async_callback(member.crash)
                 member.start()
-            timeout = aiohttp.ClientTimeout(PATIENCE_SECONDS)
+            timeout = aiohttp.ClientTimeout(WAIT_TIMEOUT_SECONDS)
             http = await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout))
             yield Database(members, http)
 

@@ -8,7 +8,7 @@ from google.protobuf import descriptor_pool
 
 from kvorum_proto import etcd_pb2
 from tests.etcd.python_clients import require_module
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 
 
 def host_and_port(node):
@@ -51,7 +51,7 @@ async def test_aetcd_reads_writes_watches_and_locks(cluster, kv):
 
         async with one.lock(b"lock"):
             assert not await other.lock(b"lock").acquire(timeout=0)
-            waiter = asyncio.create_task(other.lock(b"lock").acquire(timeout=PATIENCE_SECONDS))
+            waiter = asyncio.create_task(other.lock(b"lock").acquire(timeout=WAIT_TIMEOUT_SECONDS))
         assert await waiter
         assert sorted([member.name async for member in one.members()]) == ["n1", "n2", "n3"]
         assert (await one.status()).leader.name in ("n1", "n2", "n3")
@@ -73,7 +73,7 @@ def test_etcd3gw_reads_writes_watches_and_locks(cluster):
         assert [value for value, _ in other.get_prefix("app/")] == [b"3", large]
         assert (lease.refresh(), lease.keys()) == (600, [b"app/b"])
         lease.revoke()
-        seen = [events.get(timeout=PATIENCE_SECONDS) for _ in range(4)]
+        seen = [events.get(timeout=WAIT_TIMEOUT_SECONDS) for _ in range(4)]
         assert [event["kv"].get("value") for event in seen] == [b"1", b"3", large, None]
         assert seen[-1]["type"] == "DELETE"
 

@@ -32,7 +32,7 @@ async def flood(address: str, count: int) -> None:
     numbers = iter(range(count))
     open_count = 0
 
-    async def connect_again_and_again() -> None:
+    async def connect_repeatedly() -> None:
         nonlocal open_count
         for number in numbers:
             with contextlib.suppress(OSError):
@@ -45,7 +45,7 @@ async def flood(address: str, count: int) -> None:
                     pass
                 writer.close()
 
-    tasks = [asyncio.create_task(connect_again_and_again()) for _ in range(CONCURRENCY)]
+    tasks = [asyncio.create_task(connect_repeatedly()) for _ in range(CONCURRENCY)]
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     print("done", flush=True)
 

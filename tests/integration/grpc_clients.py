@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from tests.integration.node_js import install_script
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.store_stub import STORE, method_of
 
 PROTO_DIRECTORY = Path(__file__).resolve().parents[2] / "proto"
@@ -75,7 +75,7 @@ class Grpcio:
         )
         call = stub(
             request.SerializeToString(),
-            timeout=PATIENCE_SECONDS,
+            timeout=WAIT_TIMEOUT_SECONDS,
             compression=grpc.Compression.Gzip if gzip else None,
         )
         with contextlib.suppress(grpc.RpcError):
@@ -106,7 +106,7 @@ class Grpcurl:
     ) -> Outcome:
         """See ``GrpcClient``. A call is cancelled by ending the process, as with Ctrl-C."""
         assert not gzip
-        command = ["grpcurl", *self._flags, "-v", "-max-time", str(PATIENCE_SECONDS), "-d", "@"]
+        command = ["grpcurl", *self._flags, "-v", "-max-time", str(WAIT_TIMEOUT_SECONDS), "-d", "@"]
         command += [address, f"{STORE.full_name}/{method_of(request).name}"]
         outcome, pipe = Outcome(), subprocess.PIPE
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
@@ -181,7 +181,7 @@ class GrpcJs:
             "request": json_format.MessageToDict(request),
             "cancelAfter": cancel_after,
             "gzip": gzip,
-            "seconds": PATIENCE_SECONDS,
+            "seconds": WAIT_TIMEOUT_SECONDS,
         }
         print(json.dumps(order), file=self._process.stdin, flush=True)
         assert self._process.stdout is not None

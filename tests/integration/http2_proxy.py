@@ -11,12 +11,12 @@ import yaml
 
 
 @contextlib.contextmanager
-def http2_proxies(ways: dict[str, str]) -> Iterator[None]:
-    """Run one proxy for each frontend and backend address (``host:port``) in `ways`."""
+def http2_proxies(backends: dict[str, str]) -> Iterator[None]:
+    """Run one proxy for each frontend and backend address (``host:port``) in `backends`."""
     if shutil.which("nghttpx") is None:
         pytest.skip("nghttpx is not installed: apt-get install nghttp2-proxy")
     with contextlib.ExitStack() as stack:
-        for front, back in ways.items():
+        for front, back in backends.items():
             command = (
                 "nghttpx",
                 "--conf=/dev/null",

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from kvorum_server.node.last_backups import BACKUPS_FILE
-from tests.integration.test_transactions import DIES_BEFORE_IT_DECIDES
+from tests.integration.test_transactions import CRASH_BEFORE_DECISION_SCRIPT
 from tests.kit.cluster import NodeProcess, Program, eventually, running_cluster
 from tests.kit.shell import Shell
 
@@ -98,7 +98,9 @@ async def test_backup_time_survives_restarts_and_the_loss_of_its_source(
 async def test_age_of_an_abandoned_transaction_grows_on_all_idle_replicas(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, options=["--partitions", str(PARTITIONS)]) as cluster:
         assert await first_values(cluster.nodes[0], TRANSACTION) == {0}
-        with Program(cluster, DIES_BEFORE_IT_DECIDES.replace("timeout=3", "timeout=55")) as program:
+        with Program(
+            cluster, CRASH_BEFORE_DECISION_SCRIPT.replace("timeout=3", "timeout=55")
+        ) as program:
             await program.line()
             program.kill()
 

@@ -144,7 +144,7 @@ async def test_dashboard_rejections_have_the_address_of_the_browser(tmp_path: Pa
 async def test_rest_writes_and_rejections_have_the_user_and_address(tmp_path: Path) -> None:
     audit = Audit(tmp_path)
     async with guarded_cluster(tmp_path, 1, options=audit.options) as cluster:
-        for method, path, headers, expected, act, about in (
+        for method, path, headers, expected, act, details in (
             ("PUT", "/v1/kv/team/a", (), 204, "put", {"key": "team/a"}),
             ("PUT", "/v1/kv/team/a", ("If-Match: *",), 204, "txn", {"keys": ["team/a"]}),
             ("DELETE", "/v1/kv/team/a", (), 204, "delete", {"key": "team/a"}),
@@ -158,7 +158,7 @@ async def test_rest_writes_and_rejections_have_the_user_and_address(tmp_path: Pa
             await audit.line(act="login", user="team", address=own)
             line = await audit.line(act=act, user="team", address=own)
             assert line["outcome"] == ("done" if status == 204 else "refused")
-            assert about.items() <= line["about"].items()
+            assert details.items() <= line["about"].items()
 
 
 async def test_connection_without_a_certificate_or_tls_leaves_a_line(tmp_path: Path) -> None:

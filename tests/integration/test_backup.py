@@ -48,7 +48,7 @@ from tests.kit.cluster import (
 )
 from tests.kit.tiers import slow_after
 
-BUMP = 1_000_000_000
+REVISION_BUMP = 1_000_000_000
 
 
 def items_in(data: bytes) -> list[Item]:
@@ -181,26 +181,26 @@ async def test_partitioned_backup_is_consistent_and_restores_to_another_partitio
 
 
 @pytest.fixture(scope="module")
-def lone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def single_node_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Run a single-node cluster, so that reads never come from a lagging replica."""
     with reusable_cluster(tmp_path_factory.mktemp("one"), 1) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def cluster(lone: Cluster) -> Cluster:
-    return lone.emptied()
+def cluster(single_node_cluster: Cluster) -> Cluster:
+    return single_node_cluster.emptied()
 
 
 @pytest.fixture(scope="module")
 def saved(
-    lone: Cluster, tmp_path_factory: pytest.TempPathFactory
+    single_node_cluster: Cluster, tmp_path_factory: pytest.TempPathFactory
 ) -> tuple[Path, list[Item], bytes]:
     """Return the path of a backup, its items and its cluster ID."""
     path = tmp_path_factory.mktemp("saved") / "nightly.kvb"
 
     async def scenario() -> tuple[list[Item], BackupSummary]:
-        async with lone.emptied().client() as kv:
+        async with single_node_cluster.emptied().client() as kv:
             await kv.put_many({f"key/{number:04}": "v" * number for number in range(1500)})
             await kv.put("key/0001", "again")
             await kv.delete("key/0002")
@@ -219,10 +219,10 @@ async def check_restored(kv: AsyncClient, items: list[Item]) -> None:
     assert await items_at(kv) == items
     highest = max(item.mod_revision for item in items)
     done = await kv.put("after", "the restore")
-    assert done.revision > BUMP
+    assert done.revision > REVISION_BUMP
     with pytest.raises(Compacted) as raised:
         await kv.get("after", revision=highest)
-    assert raised.value.oldest_revision >= BUMP + highest
+    assert raised.value.oldest_revision >= REVISION_BUMP + highest
     before = next(item for item in items if item.key == b"key/0001")
     assert before.version == 2
     await kv.compare_and_set("key/0001", "cas", expected=before)
@@ -270,7 +270,9 @@ async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
 
     for node in cluster.nodes:
         restore(node.name, "the same" if node.name != "n3" else "another")
-    assert f"restored {len(items):,} items at revision {BUMP}"[:-9] in capsys.readouterr().out
+    assert (
+        f"restored {len(items):,} items at revision {REVISION_BUMP}"[:-9] in capsys.readouterr().out
+    )
 
     try:
         cluster.start()
@@ -293,7 +295,7 @@ async def test_restored_nodes_form_a_cluster_only_with_the_same_token(
 
         async def follows() -> bool:
             applied = [await cluster.applied(node) for node in cluster.nodes]
-            return applied[2] == max(applied) > BUMP
+            return applied[2] == max(applied) > REVISION_BUMP
 
         await eventually(follows, "the third node follows the others")
     finally:
@@ -386,10 +388,10 @@ def test_corrupt_backup_is_rejected_with_the_byte_offset(
 
 
 def test_failed_save_leaves_no_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    nowhere = ["--endpoints", UNREACHABLE, "--timeout", "0.3", "backup", "save"]
-    assert run([*nowhere, str(tmp_path / "a.kvb")]) == 4
+    unreachable_save = ["--endpoints", UNREACHABLE, "--timeout", "0.3", "backup", "save"]
+    assert run([*unreachable_save, str(tmp_path / "a.kvb")]) == 4
     assert list(tmp_path.iterdir()) == []
-    assert run([*nowhere, str(tmp_path / "absent" / "a.kvb")]) == 74
+    assert run([*unreachable_save, str(tmp_path / "absent" / "a.kvb")]) == 74
     assert "cannot write" in capsys.readouterr().err
 
 
@@ -436,8 +438,8 @@ def test_interrupted_restore_leaves_no_files(tmp_path: Path, when: str) -> None:
             writer.items(1, item)
         writer.finish()
 
-    def interrupt(words: str, _done: int, _total: int | None) -> None:
-        if words == when:
+    def interrupt(label: str, _done: int, _total: int | None) -> None:
+        if label == when:
             raise Interrupted
 
     with pytest.raises(Interrupted):
@@ -487,7 +489,7 @@ def test_restore_progress_is_reported_in_file_bytes(
         "n1",
         "n1=127.0.0.1:7400",
         "t",
-        lambda words, done, total: shown.append((words, done, total)),
+        lambda label, done, total: shown.append((label, done, total)),
     )
     assert restored.items == len(saved[1])
     assert all(done <= (total or 0) == saved[0].stat().st_size for _, done, total in shown)

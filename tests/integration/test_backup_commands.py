@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.main import run
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.unit.server.offline.test_restore import command, file_of
 
 pytestmark = pytest.mark.slow
@@ -47,11 +47,11 @@ def test_terminated_command_deletes_its_partial_file(tmp_path: Path, subcommand:
         subprocess.Popen([*KVORUM, *options, *subcommand.split(), tmp_path / "file"]) as process,
     ):
         try:
-            silent.settimeout(PATIENCE_SECONDS)
+            silent.settimeout(WAIT_TIMEOUT_SECONDS)
             with silent.accept()[0]:
                 assert [file.suffix for file in tmp_path.iterdir()] == [".part"]
                 process.terminate()
-                assert process.wait(PATIENCE_SECONDS) == 128 + signal.SIGTERM
+                assert process.wait(WAIT_TIMEOUT_SECONDS) == 128 + signal.SIGTERM
         finally:
             process.kill()
     assert list(tmp_path.iterdir()) == []
@@ -95,5 +95,5 @@ async def test_terminated_restore_deletes_its_directories(tmp_path: Path, progra
             await eventually(is_paused, "the restore of n2 has begun")
         finally:
             process.terminate()
-        assert process.wait(PATIENCE_SECONDS) == 128 + signal.SIGTERM
+        assert process.wait(WAIT_TIMEOUT_SECONDS) == 128 + signal.SIGTERM
     assert list(work.iterdir()) == [file]

@@ -11,7 +11,7 @@ import pytest
 
 from kvorum import AsyncClient
 from kvorum._core.routing import CATALOG_GROUP
-from tests.integration.test_members import add, done, gone, membership, node_of
+from tests.integration.test_members import add, done, membership, node_of, wait_for_removal
 from tests.kit.cluster import Cluster, NodeProcess, Program, eventually, running_cluster
 
 pytestmark = pytest.mark.timeout(240)
@@ -70,7 +70,7 @@ async def crash(kv: AsyncClient, node: NodeProcess) -> None:
 async def emptied(cluster: Cluster, name: str) -> None:
     """Wait until the node `name` holds no partition."""
 
-    async def holds_none() -> bool:
+    async def has_no_replicas() -> bool:
         groups = (await membership(cluster)).groups
         return all(
             group.settled and name not in (*group.voters, *group.learners)
@@ -78,7 +78,7 @@ async def emptied(cluster: Cluster, name: str) -> None:
             if group.group != CATALOG_GROUP
         )
 
-    await eventually(holds_none, f"{name} holds no partition")
+    await eventually(has_no_replicas, f"{name} holds no partition")
 
 
 async def test_total_balance_is_constant_during_crashes_and_membership_changes(
@@ -101,11 +101,11 @@ async def test_total_balance_is_constant_during_crashes_and_membership_changes(
                 await emptied(cluster, "n2")
                 await crash(kv, node_of(cluster, "m6"))
                 await done(cluster, "member", "remove", "n2")
-                await gone(cluster, "n2")
+                await wait_for_removal(cluster, "n2")
                 await more_moves(kv)
 
-        async def everything_is_over() -> bool:
+        async def all_transactions_finished() -> bool:
             return not await kv.transactions()
 
-        await eventually(everything_is_over, "no lock and no unfinished transaction is left")
+        await eventually(all_transactions_finished, "no lock and no unfinished transaction is left")
         assert await sum_of(kv, "account/") == 100 * ACCOUNTS

@@ -81,17 +81,17 @@ async def test_double_barrier_does_not_wait_for_crashed_parties(
         async with kv.double_barrier("step", parties=3, ttl=TTL) as barrier:
             assert isinstance(barrier, DoubleBarrier)
 
-    async def places(count: int) -> None:
-        async def are_taken() -> bool:
+    async def wait_for_parties(count: int) -> None:
+        async def have_arrived() -> bool:
             return len(await kv.leases()) == count
 
-        await eventually(are_taken, f"{count} parties have arrived")
+        await eventually(have_arrived, f"{count} parties have arrived")
 
     with Program(cluster, PARTY) as early, Program(cluster, PARTY) as late:
         assert await early.line() == "comes"
-        await places(2)
+        await wait_for_parties(2)
         late.kill()
-        await places(1)
+        await wait_for_parties(1)
         parties = [asyncio.create_task(party()) for _ in range(2)]
         assert await early.line() == "inside"
         early.kill()

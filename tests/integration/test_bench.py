@@ -57,8 +57,8 @@ def test_large_benchmark_finds_all_keys_in_each_phase_and_cleans_up(tmp_path: Pa
     data.mkdir()
     results = run_benchmark(tmp_path, "large", "--gib", str(1 / 128), "--directory", str(data))
     values = {result["name"]: result["value"] for result in results}
-    for where in ("after loading", "on n2", "after the restore"):
-        assert values[f"keys {where}"] == 1024
+    for phase in ("after loading", "on n2", "after the restore"):
+        assert values[f"keys {phase}"] == 1024
     assert values["keys after the deletion"] == 512
     assert values["put p99 ratio"] > 0
     assert not list(data.iterdir())

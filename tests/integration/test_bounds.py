@@ -23,8 +23,8 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
     async with running_cluster(tmp_path, options=small) as cluster:
         async with cluster.client() as kv:
             for number in range(ROUNDS):
-                mark = b"%d" % number
-                await kv.put_many({b"key/%d" % key: VALUE + mark for key in range(KEYS)})
+                suffix = b"%d" % number
+                await kv.put_many({b"key/%d" % key: VALUE + suffix for key in range(KEYS)})
 
             async def small_enough() -> bool:
                 statuses = [await cluster.status(node) for node in cluster.nodes]

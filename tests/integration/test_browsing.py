@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import AsyncClient, Client, InvalidRequest
 from kvorum._kv.browsing import PAGE_ITEMS_MIN
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, reusable_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ async def test_list_level_skips_large_subtrees(kv: AsyncClient, cluster: Cluster
 
 
 def test_blocking_client_browses_its_namespace(cluster: Cluster) -> None:
-    with Client(cluster.endpoints, namespace="team", timeout=PATIENCE_SECONDS) as kv:
+    with Client(cluster.endpoints, namespace="team", timeout=WAIT_TIMEOUT_SECONDS) as kv:
         kv.put_many({"name": "shop"} | {f"db/{n}": "" for n in range(200)})
         folder, name = kv.list_level(keys_only=True, max_staleness=0)
         assert (folder.key, folder.item, name.key, name.item.value) == (b"db/", None, b"name", b"")

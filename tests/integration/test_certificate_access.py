@@ -31,7 +31,7 @@ from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.discovery.search import belongs_to_cluster
 from kvorum_server.transport.node_tls import NodeDialler
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     NodeProcess,
     eventually,
     loopback,
@@ -49,7 +49,7 @@ def serial_of(path: str | Path) -> str:
 
 def client_with(files: TlsFiles, endpoints: str, transport: Transport = "frames") -> AsyncClient:
     tls = TLS(files.ca, files.certificate, files.key)
-    return AsyncClient(endpoints, tls=tls, transport=transport, timeout=PATIENCE_SECONDS)
+    return AsyncClient(endpoints, tls=tls, transport=transport, timeout=WAIT_TIMEOUT_SECONDS)
 
 
 async def expect_status_error(files: TlsFiles, node: NodeProcess, text: str) -> KvorumError:
@@ -114,7 +114,7 @@ async def test_revocation_ends_watches_on_every_node_and_outlives_the_user(
             async with thief.watch(prefix="team/") as watch:
                 await root.revoke_certificate(serial_of(lost.certificate))
                 with pytest.raises(Unauthenticated, match="is revoked"):
-                    await watch.next(timeout=PATIENCE_SECONDS)
+                    await watch.next(timeout=WAIT_TIMEOUT_SECONDS)
             await root.remove_user("team")
             await root.add_user("team", roles=["team"])
             for node in cluster.nodes:
@@ -166,10 +166,10 @@ async def test_revoke_command_guards_certificates_in_use_and_can_undo(
 ) -> None:
     own, lost = single.authority.user("users"), single.authority.user("status")
 
-    async def kvorum(files: TlsFiles, *words: str) -> tuple[int, str]:
+    async def kvorum(files: TlsFiles, *arguments: str) -> tuple[int, str]:
         options = ["--endpoints", single.endpoints, "--tls-ca", files.ca]
         options += ["--tls-certificate", files.certificate, "--tls-key", files.key]
-        done = await asyncio.to_thread(run_program, KVORUM, *options, *words)
+        done = await asyncio.to_thread(run_program, KVORUM, *options, *arguments)
         return done.returncode, done.stdout + done.stderr
 
     code, output = await kvorum(own, "cert", "revoke", own.certificate)
@@ -250,10 +250,10 @@ async def test_revocation_reaches_a_new_member_by_snapshot(tmp_path: Path) -> No
             return (await root.status(cluster.nodes[0].address)).groups[0].log_first > revoked_at
 
         await eventually(is_compacted, "the revocation is not in the log")
-        (place,) = loopback(1)
-        joining = NodeProcess("n2", place, tmp_path, ["--join", cluster.endpoints])
+        (location,) = loopback(1)
+        joining = NodeProcess("n2", location, tmp_path, ["--join", cluster.endpoints])
         cluster.nodes.append(joining)
-        await root.add_member("n2", place.address)
+        await root.add_member("n2", location.address)
         cluster.start()
         await expect_status_error(lost, joining, "is revoked")
         assert re.search(r"snapshot installed.*group=0", joining.log), joining.log
@@ -323,14 +323,16 @@ async def test_removed_node_certificate_cannot_read_status_until_added_again(
 async def test_plaintext_follower_blocks_enabling_auth_and_raises_an_alarm(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path) as cluster, cluster.certified("root") as root:
         leader = await cluster.leader(0)
-        unenforcing = next(node for node in cluster.nodes if node is not leader)
-        await stop(unenforcing)
-        unenforcing.start(*cluster.flags(unenforcing.name), "--tls-plain", "accepted")
+        plaintext_node = next(node for node in cluster.nodes if node is not leader)
+        await stop(plaintext_node)
+        plaintext_node.start(*cluster.flags(plaintext_node.name), "--tls-plain", "accepted")
 
         async def is_reported() -> bool:
             found = [one.text for one in problems_of(await root.cluster_status())]
-            alarm = f"{unenforcing.name}: accepts plaintext although auth is enabled"
-            return any(alarm in text for text in found) and "plaintext accepted" in unenforcing.log
+            alarm = f"{plaintext_node.name}: accepts plaintext although auth is enabled"
+            return (
+                any(alarm in text for text in found) and "plaintext accepted" in plaintext_node.log
+            )
 
         await eventually(is_reported, "the status and the log report the member")
         await root.disable_auth()
@@ -338,7 +340,7 @@ async def test_plaintext_follower_blocks_enabling_auth_and_raises_an_alarm(tmp_p
         async def is_rejected_for_plaintext() -> bool:
             with pytest.raises(InvalidRequest) as rejected:
                 await root.enable_auth()
-            return f"{unenforcing.name} still accepts connections without TLS" in str(
+            return f"{plaintext_node.name} still accepts connections without TLS" in str(
                 rejected.value
             )
 

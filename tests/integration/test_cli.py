@@ -23,14 +23,14 @@ from tests.kit.cluster import free_ports
 from tests.kit.shell import Shell
 
 PROGRAM = [sys.executable, "-c", "from kvorum_cli.main import main; main()"]
-PATIENCE_SECONDS = 90.0
+WAIT_TIMEOUT_SECONDS = 90.0
 
 
-def up(data: Path, *more: str) -> subprocess.CompletedProcess[str]:
+def up(data: Path, *options: str) -> subprocess.CompletedProcess[str]:
     """Run `kvorum up --detach` to completion."""
-    command = [*PROGRAM, "up", "--detach", "--data", str(data), *more]
+    command = [*PROGRAM, "up", "--detach", "--data", str(data), *options]
     return subprocess.run(
-        command, capture_output=True, text=True, check=False, timeout=PATIENCE_SECONDS
+        command, capture_output=True, text=True, check=False, timeout=WAIT_TIMEOUT_SECONDS
     )
 
 
@@ -254,7 +254,7 @@ def test_concurrent_starts_launch_the_cluster_once(tmp_path: Path) -> None:
     data, port = tmp_path / "data", str(free_ports(1)[0])
     command = [*PROGRAM, "up", "--detach", "--data", str(data), "--nodes", "1", "--base-port", port]
     both = [subprocess.Popen(command, stderr=subprocess.DEVNULL) for _ in range(2)]
-    codes = [process.wait(PATIENCE_SECONDS) for process in both]
+    codes = [process.wait(WAIT_TIMEOUT_SECONDS) for process in both]
     equivalent_path = data / ".." / "data"
     assert run(["down", "--data", str(equivalent_path)]) == 0
     assert sorted(codes) == [0, 5], "the second command finds the cluster running"
@@ -322,14 +322,14 @@ def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> N
         finally:
             process.send_signal(signal.SIGTERM)
             rest = output.read()
-            assert process.wait(PATIENCE_SECONDS) == 0
+            assert process.wait(WAIT_TIMEOUT_SECONDS) == 0
     assert f"stopped; the data stays in {data}" in rest
     assert pids(data) == {}
 
 
 def read_until(output: Iterator[str], text: str) -> str:
     """Return the first line that matches `text`. Fail at the end of the output or on timeout."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     for line in output:
         if re.search(text, line):
             return line

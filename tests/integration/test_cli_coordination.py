@@ -10,7 +10,7 @@ import pytest
 
 from kvorum_cli.commands.lock import whoami
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, free_ports, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, free_ports, running_cluster
 from tests.kit.shell import Shell, children_of, line_of, started
 
 SLEEPER = ("sh", "-c", "echo $KVORUM_FENCING_TOKEN; exec sleep 1000")
@@ -62,7 +62,7 @@ def test_a_lease_is_kept_alive_until_it_is_revoked(kvorum: Shell, cluster: Clust
         for _ in range(2):
             assert line_of(keeper) == f"lease {lease} lives for 6 s"
         kvorum("lease", "revoke", lease)
-        assert keeper.wait(PATIENCE_SECONDS) == Exit.LOST
+        assert keeper.wait(WAIT_TIMEOUT_SECONDS) == Exit.LOST
         assert keeper.stderr is not None
         assert (
             keeper.stderr.read() == f"kvorum: lease {lease} has ended and its keys were deleted\n"
@@ -80,7 +80,7 @@ def test_lock_holders_run_in_turn_with_increasing_tokens(kvorum: Shell, cluster:
         assert kvorum("lock", "nightly", "--timeout", "2", "--", "true", code=3) == held
         with started(cluster.endpoints, "lock", "nightly", "--", *SLEEPER) as second:
             first.send_signal(signal.SIGTERM)
-            assert first.wait(PATIENCE_SECONDS) == 128 + signal.SIGTERM
+            assert first.wait(WAIT_TIMEOUT_SECONDS) == 128 + signal.SIGTERM
             assert int(line_of(second)) > token
     assert kvorum("lock", "nightly", "--no-wait", "--", "sh", "-c", "exit 9", code=9) == ""
 
@@ -102,7 +102,7 @@ def test_revoking_the_lease_stops_the_lock_holder(kvorum: Shell, cluster: Cluste
         assert isinstance(leases, list)
         (lease,) = [one["lease"] for one in leases if one["ttl"] == 9.0]
         kvorum("lease", "revoke", str(lease))
-        assert holder.wait(PATIENCE_SECONDS) == Exit.LOST
+        assert holder.wait(WAIT_TIMEOUT_SECONDS) == Exit.LOST
         assert holder.stderr is not None
         assert holder.stderr.read() == "kvorum: the lock 'taken' was lost: the command is stopped\n"
 
@@ -116,7 +116,7 @@ def test_holder_paused_beyond_its_ttl_loses_the_lock(cluster: Cluster) -> None:
         with started(cluster.endpoints, "lock", "asleep", "--", "echo", "my turn") as other:
             assert line_of(other) == "my turn"
         holder.send_signal(signal.SIGCONT)
-        assert holder.wait(PATIENCE_SECONDS) == Exit.LOST
+        assert holder.wait(WAIT_TIMEOUT_SECONDS) == Exit.LOST
         assert holder.stderr is not None
         assert holder.stderr.read() == (
             "kvorum: the lock 'asleep' was lost while this process was paused\n"
@@ -212,9 +212,9 @@ async def test_waiting_candidate_survives_an_outage(tmp_path: Path) -> None:
 def test_elect_again_fails_if_the_cluster_was_never_reachable(
     capsysbinary: pytest.CaptureFixture[bytes],
 ) -> None:
-    nowhere = Shell(f"127.0.0.1:{free_ports(1)[0]}", capsysbinary)
+    unreachable = Shell(f"127.0.0.1:{free_ports(1)[0]}", capsysbinary)
     arguments = ("elect", "scheduler", "--again", "--timeout", "0.5", "--", "true")
-    assert "connection refused" in nowhere(*arguments, code=Exit.UNAVAILABLE)
+    assert "connection refused" in unreachable(*arguments, code=Exit.UNAVAILABLE)
 
 
 async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path: Path) -> None:
@@ -231,9 +231,9 @@ async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path:
                     node.signal(signal.SIGSTOP)
             began = time.monotonic()
             assert await asyncio.to_thread(line_of, holder) == "term"
-            assert await asyncio.to_thread(holder.wait, PATIENCE_SECONDS) == Exit.LOST
+            assert await asyncio.to_thread(holder.wait, WAIT_TIMEOUT_SECONDS) == Exit.LOST
             assert holder.stderr is not None
             assert holder.stderr.readline() == (
                 "kvorum: the lock 'nightly' could not be renewed: the command is stopped\n"
             )
-            assert time.monotonic() - began < PATIENCE_SECONDS / 2
+            assert time.monotonic() - began < WAIT_TIMEOUT_SECONDS / 2

@@ -16,7 +16,7 @@ from kvorum_cli.commands.export import Expiries
 from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.main import cli, run
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, reusable_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster
 from tests.kit.shell import Shell
 
 
@@ -29,7 +29,7 @@ def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster
 
 @pytest.fixture
 def store(cluster: Cluster) -> Iterator[Client]:
-    with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as client:
+    with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as client:
         yield client
 
 
@@ -125,7 +125,7 @@ def test_terminated_export_leaves_no_file_and_marks_a_pipe(
     tmp_path: Path, file: str, output: str
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        silent.settimeout(PATIENCE_SECONDS)
+        silent.settimeout(WAIT_TIMEOUT_SECONDS)
         command = [sys.executable, "-m", "kvorum", "export", file, "--timeout", "600"]
         command += ["--endpoints", f"127.0.0.1:{silent.getsockname()[1]}"]
         with (
@@ -140,7 +140,7 @@ def test_terminated_export_leaves_no_file_and_marks_a_pipe(
 def test_python_module_exports_silently_into_closed_pipe(cluster: Cluster, store: Client) -> None:
     store.put("large", "x" * 1_000_000)
     command = [sys.executable, "-u", "-m", "kvorum", "export", "--endpoints", cluster.endpoints]
-    command += ["--timeout", str(PATIENCE_SECONDS)]
+    command += ["--timeout", str(WAIT_TIMEOUT_SECONDS)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stdout.read(15) == b'{"key": "large"'
         process.stdout.close()

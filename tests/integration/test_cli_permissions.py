@@ -16,7 +16,7 @@ from tests.unit.cli.test_cli_docs import commands as cli_commands
 
 TXN = b"when\nabsent other\nthen\nput x 1\n"
 
-OF_TEAM = (
+DATA_COMMANDS = (
     "put a 1",
     "get a",
     "scan",
@@ -53,7 +53,7 @@ UNRESTRICTED = (
 """Commands that need no permission. Lease access depends on the owner, and lease 1 does not exist.
 """
 
-OF_CAPABILITIES = (
+CAPABILITY_COMMANDS = (
     ("status", "status"),
     ("status", "ring"),
     ("status", "doctor"),
@@ -91,7 +91,7 @@ OF_CAPABILITIES = (
     ("users", "auth disable"),
 )
 
-OF_THIS_MACHINE = {
+LOCAL_COMMANDS = {
     *("up", "down", "grow", "completion", "backup inspect", "backup restore"),
     *("cert ca", "cert node", "cert client", "cert show"),
 }
@@ -110,7 +110,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
         cluster.end()
 
 
-class Typed:
+class CliRunner:
     """Runs CLI commands as a given user."""
 
     def __init__(
@@ -127,59 +127,64 @@ class Typed:
     def __call__(self, user: str, line: str, *options: str) -> tuple[int, str]:
         """Run `line` as `user` and return the exit code and the output."""
         self._capture.readouterr()
-        words = line.format(directory=self._directory).split()
-        code = run([*self._options, "--user", user, *options, *words])
+        arguments = line.format(directory=self._directory).split()
+        code = run([*self._options, "--user", user, *options, *arguments])
         return code, "".join(self._capture.readouterr())
 
 
 @pytest.fixture
-def typed(
+def run_as(
     guarded: GuardedCluster,
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-) -> Typed:
+) -> CliRunner:
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(TXN)))
-    return Typed(guarded, capsys, tmp_path)
+    return CliRunner(guarded, capsys, tmp_path)
 
 
 def test_every_subcommand_is_covered() -> None:
-    lines = (*OF_TEAM, *UNRESTRICTED, REVOKE_LEASE, *(line for _, line in OF_CAPABILITIES))
+    lines = (
+        *DATA_COMMANDS,
+        *UNRESTRICTED,
+        REVOKE_LEASE,
+        *(line for _, line in CAPABILITY_COMMANDS),
+    )
     paths = [path.removeprefix("kvorum ") for path, _ in cli_commands()]
     tried = {path for path in paths if any(f"{line} ".startswith(f"{path} ") for line in lines)}
-    assert set(paths) - tried == OF_THIS_MACHINE | WITH_OWN_LOGINS
+    assert set(paths) - tried == LOCAL_COMMANDS | WITH_OWN_LOGINS
 
 
-@pytest.mark.parametrize("line", OF_TEAM)
-def test_data_command_succeeds_in_the_granted_namespace(typed: Typed, line: str) -> None:
-    code, output = typed("team", line, "--namespace", "team")
+@pytest.mark.parametrize("line", DATA_COMMANDS)
+def test_data_command_succeeds_in_the_granted_namespace(run_as: CliRunner, line: str) -> None:
+    code, output = run_as("team", line, "--namespace", "team")
     assert code == 0, output
 
 
-@pytest.mark.parametrize("line", OF_TEAM)
-def test_data_command_without_a_grant_is_rejected(typed: Typed, line: str) -> None:
-    code, output = typed("nothing", line, "--namespace", "team")
+@pytest.mark.parametrize("line", DATA_COMMANDS)
+def test_data_command_without_a_grant_is_rejected(run_as: CliRunner, line: str) -> None:
+    code, output = run_as("nothing", line, "--namespace", "team")
     assert (code, output.count("\n")) == (Exit.REFUSED, 1), output
     assert "none of your roles" in output
 
 
 @pytest.mark.parametrize("line", UNRESTRICTED)
-def test_unrestricted_command_needs_no_permission(typed: Typed, line: str) -> None:
-    code, output = typed("nothing", line)
+def test_unrestricted_command_needs_no_permission(run_as: CliRunner, line: str) -> None:
+    code, output = run_as("nothing", line)
     assert code in (0, Exit.NOT_FOUND), output
 
 
-def test_lease_revoke_requires_some_write_permission(typed: Typed) -> None:
-    assert typed("nothing", REVOKE_LEASE)[0] == Exit.REFUSED
-    assert typed("team", REVOKE_LEASE)[0] == Exit.NOT_FOUND
+def test_lease_revoke_requires_some_write_permission(run_as: CliRunner) -> None:
+    assert run_as("nothing", REVOKE_LEASE)[0] == Exit.REFUSED
+    assert run_as("team", REVOKE_LEASE)[0] == Exit.NOT_FOUND
 
 
-@pytest.mark.parametrize(("user", "line"), OF_CAPABILITIES)
-def test_capability_is_necessary_and_sufficient(typed: Typed, user: str, line: str) -> None:
-    code, output = typed("nothing", line)
+@pytest.mark.parametrize(("user", "line"), CAPABILITY_COMMANDS)
+def test_capability_is_necessary_and_sufficient(run_as: CliRunner, user: str, line: str) -> None:
+    code, output = run_as("nothing", line)
     assert code in (Exit.REFUSED, Exit.UNHEALTHY), output
     assert "none of your roles" in output
-    output = typed(user, line)[1]
+    output = run_as(user, line)[1]
     assert "none of your roles" not in output
 
 
@@ -188,8 +193,8 @@ def documented_commands() -> list[tuple[str, str]]:
     page = Path(__file__).resolve().parents[2] / "docs/operate/security.md"
     rows = re.findall(r"^\| (`kvorum .*?) \| (.*?) \|$", page.read_text(encoding="utf-8"), re.M)
     return [
-        (command, takes.partition(";")[0].strip("`"))
-        for commands, takes in rows
+        (command, required.partition(";")[0].strip("`"))
+        for commands, required in rows
         for command in re.findall(r"`kvorum (.*?)`", commands)
     ]
 
@@ -199,17 +204,17 @@ def test_access_table_lists_security_commands() -> None:
     assert commands <= {command for command, _ in documented_commands()}
 
 
-@pytest.mark.parametrize(("command", "takes"), documented_commands())
+@pytest.mark.parametrize(("command", "required"), documented_commands())
 def test_access_table_row_admits_exactly_the_documented_users(
-    typed: Typed, command: str, takes: str
+    run_as: CliRunner, command: str, required: str
 ) -> None:
-    assert typed("root", "auth enable")[0] == 0, "another test disables auth"
-    lines = (*UNRESTRICTED, *(line for _, line in OF_CAPABILITIES))
+    assert run_as("root", "auth enable")[0] == 0, "another test disables auth"
+    lines = (*UNRESTRICTED, *(line for _, line in CAPABILITY_COMMANDS))
     line = next(line for line in lines if f"{line} ".startswith(f"{command} "))
-    implied = ("members", "backup") if takes == "status" else ()
+    implied = ("members", "backup") if required == "status" else ()
     for user in ("nothing", "team", *CAPABILITIES):
-        code, output = typed(user, line)
-        if takes in ("any user", "no login", user) or user in implied:
+        code, output = run_as(user, line)
+        if required in ("any user", "no login", user) or user in implied:
             assert code == 0, (user, output)
         else:
             assert (code, "none of your roles" in output) == (Exit.REFUSED, True), (user, output)

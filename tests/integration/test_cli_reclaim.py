@@ -16,8 +16,8 @@ pytestmark = pytest.mark.slow
 
 
 async def compact(cluster: Cluster, *arguments: str) -> tuple[int, str, str]:
-    words = ["--endpoints", cluster.endpoints, "--timeout", "30", "compact", *arguments]
-    ended = await asyncio.to_thread(run_program, KVORUM, *words)
+    argv = ["--endpoints", cluster.endpoints, "--timeout", "30", "compact", *arguments]
+    ended = await asyncio.to_thread(run_program, KVORUM, *argv)
     return ended.returncode, ended.stdout, ended.stderr
 
 

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -18,8 +18,8 @@ from tests.kit.shell import line_of, started
 
 async def join(cluster: Cluster, directory: Path) -> NodeProcess:
     """Add a second member to a single-node cluster and return it."""
-    (place,) = loopback(1)
-    node = NodeProcess("n2", place, directory, ["--join", cluster.endpoints])
+    (location,) = loopback(1)
+    node = NodeProcess("n2", location, directory, ["--join", cluster.endpoints])
     async with cluster.client() as kv:
         await kv.add_member(node.name, node.address)
         cluster.nodes.append(node)
@@ -40,7 +40,7 @@ async def remove_first(cluster: Cluster) -> None:
     assert await asyncio.to_thread(cluster.nodes[0].wait) == 0
 
 
-async def shows(watching: subprocess.Popen[str], *names: str) -> None:
+async def wait_for_members(watching: subprocess.Popen[str], *names: str) -> None:
     """Read ``status --watch`` output until exactly the nodes in `names` respond."""
 
     async def holds() -> bool:
@@ -54,13 +54,13 @@ async def test_status_watch_follows_membership_and_survives_an_outage(tmp_path: 
     async with running_cluster(tmp_path, count=1) as cluster:
         with started(cluster.endpoints, "status", "--watch", "--output", "json") as watching:
             new = await join(cluster, tmp_path)
-            await shows(watching, "n1", "n2")
+            await wait_for_members(watching, "n1", "n2")
             await remove_first(cluster)
-            await shows(watching, "n2")
+            await wait_for_members(watching, "n2")
             new.kill()
-            await shows(watching)
+            await wait_for_members(watching)
             new.start()
-            await shows(watching, "n2")
+            await wait_for_members(watching, "n2")
 
 
 PRINT_ENDPOINTS = "echo $KVORUM_ENDPOINTS"
@@ -107,5 +107,7 @@ async def test_elect_again_campaigns_on_new_members(tmp_path: Path) -> None:
             async with cluster.client() as kv:
                 for lease in await kv.leases():
                     await kv.revoke_lease(lease.id)
-            output = await asyncio.wait_for(asyncio.to_thread(line_of, leader), PATIENCE_SECONDS)
+            output = await asyncio.wait_for(
+                asyncio.to_thread(line_of, leader), WAIT_TIMEOUT_SECONDS
+            )
             assert output == f"{typed},{new.address}"

@@ -23,7 +23,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuardedCluster
         cluster.end()
 
 
-class As:
+class UserShell:
     """Runs CLI commands as a given user."""
 
     def __init__(
@@ -37,18 +37,20 @@ class As:
     def __call__(self, user: str, *arguments: str, code: int = 0) -> str:
         """Run a command as `user` and return its standard output and standard error."""
         login = ["--user", user, "--password-file", str(self.file)] if user else []
-        words = ["--endpoints", self.cluster.endpoints, "--tls-ca", self.cluster.ca, *login]
+        argv = ["--endpoints", self.cluster.endpoints, "--tls-ca", self.cluster.ca, *login]
         self.capture.readouterr()
-        assert run([*words, *arguments]) == code
+        assert run([*argv, *arguments]) == code
         return "".join(self.capture.readouterr())
 
 
 @pytest.fixture
-def kvorum(guarded: GuardedCluster, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> As:
-    return As(guarded, capsys, tmp_path)
+def kvorum(
+    guarded: GuardedCluster, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> UserShell:
+    return UserShell(guarded, capsys, tmp_path)
 
 
-def test_prefix_grant_gives_access_to_a_namespace(kvorum: As) -> None:
+def test_prefix_grant_gives_access_to_a_namespace(kvorum: UserShell) -> None:
     assert kvorum("root", "role", "add", "billing") == "role billing added\n"
     kvorum("root", "role", "grant", "billing", "--prefix", "billing/")
     file = str(kvorum.file)
@@ -87,7 +89,7 @@ def test_prefix_grant_gives_access_to_a_namespace(kvorum: As) -> None:
     ],
 )
 def test_invalid_input_prints_a_one_line_error(
-    kvorum: As, arguments: tuple[str, ...], code: int, line: str
+    kvorum: UserShell, arguments: tuple[str, ...], code: int, line: str
 ) -> None:
     user = "team" if arguments[0] == "auth" else "root"
     output = kvorum(user, *arguments, code=code)
@@ -95,7 +97,7 @@ def test_invalid_input_prints_a_one_line_error(
     assert output.count("\n") == 1
 
 
-def test_revoking_a_permission_that_was_not_granted_fails(kvorum: As) -> None:
+def test_revoking_a_permission_that_was_not_granted_fails(kvorum: UserShell) -> None:
     kvorum("root", "role", "add", "audit")
     kvorum("root", "role", "grant", "audit", "--prefix", "audit/", "--read")
     revoke = ("role", "revoke", "audit", "--prefix", "audit/")
@@ -104,7 +106,7 @@ def test_revoking_a_permission_that_was_not_granted_fails(kvorum: As) -> None:
     assert "audit/" not in kvorum("root", "role", "list")
 
 
-def test_auth_enable_creates_the_administrator(kvorum: As) -> None:
+def test_auth_enable_creates_the_administrator(kvorum: UserShell) -> None:
     for _ in range(2):
         kvorum("root", "auth", "enable", "--admin", "eve")
     (role,) = [
@@ -122,13 +124,13 @@ def test_auth_enable_creates_the_administrator(kvorum: As) -> None:
     assert asyncio.run(by_certificate())
 
 
-def test_missing_credentials_error_lists_login_options(kvorum: As) -> None:
+def test_missing_credentials_error_lists_login_options(kvorum: UserShell) -> None:
     output = kvorum("", "get", "a", code=5)
     assert "authentication is required: give a user and password, or a certificate" in output
     assert "(--user and --password-file, or --tls-certificate and --tls-key)" in output
 
 
-def test_grant_of_empty_prefix_warns_with_the_range(kvorum: As) -> None:
+def test_grant_of_empty_prefix_warns_with_the_range(kvorum: UserShell) -> None:
     kvorum("root", "role", "add", "wide")
     grant = ("root", "role", "grant", "wide")
     assert "--prefix is empty, so wide may now read and write all keys;" in kvorum(
@@ -140,7 +142,7 @@ def test_grant_of_empty_prefix_warns_with_the_range(kvorum: As) -> None:
     assert kvorum(*grant, "--everything") == "granted to wide\n"
 
 
-def test_whoami_shows_user_roles_and_keys(kvorum: As) -> None:
+def test_whoami_shows_user_roles_and_keys(kvorum: UserShell) -> None:
     assert kvorum("team", "whoami").splitlines() == [
         "user: team (by password)",
         "roles: team",
@@ -158,14 +160,14 @@ def test_whoami_shows_user_roles_and_keys(kvorum: As) -> None:
     assert "do not identify a user" in kvorum("", "whoami", code=5)
 
 
-def test_auth_status_shows_administrators_only_to_administrators(kvorum: As) -> None:
+def test_auth_status_shows_administrators_only_to_administrators(kvorum: UserShell) -> None:
     assert kvorum("", "auth", "status") == kvorum("team", "auth", "status") == "auth: enabled\n"
     status = json.loads(kvorum("users", "auth", "status", "--output", "json"))
     assert {"root", "users"} <= set(status["administrators"])
     assert "team" not in status["administrators"]
 
 
-def test_user_changes_only_its_own_password(kvorum: As, tmp_path: Path) -> None:
+def test_user_changes_only_its_own_password(kvorum: UserShell, tmp_path: Path) -> None:
     new = tmp_path / "new"
     new.write_text("another\n")
     kvorum("root", "user", "add", "fay", "--new-password-file", str(kvorum.file))
@@ -177,7 +179,9 @@ def test_user_changes_only_its_own_password(kvorum: As, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("access", [("--write",), ("--read", "--write")])
-def test_compact_keep_works_without_status_capability(kvorum: As, access: tuple[str, ...]) -> None:
+def test_compact_keep_works_without_status_capability(
+    kvorum: UserShell, access: tuple[str, ...]
+) -> None:
     name = f"compactor{len(access)}"
     kvorum("root", "role", "add", name)
     kvorum("root", "role", "grant", name, "--everything", *access)

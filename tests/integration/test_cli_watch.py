@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import PATIENCE_SECONDS, reusable_cluster, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster, running_cluster
 from tests.kit.shell import Shell, line_of, started
 
 
@@ -100,7 +100,7 @@ def test_watch_exits_when_its_output_is_closed(kvorum: Shell) -> None:
     with started(kvorum.endpoints, "watch", "never/written") as watch:
         assert watch.stdout is not None
         watch.stdout.close()
-        assert watch.wait(PATIENCE_SECONDS) == Exit.OUTPUT_CLOSED
+        assert watch.wait(WAIT_TIMEOUT_SECONDS) == Exit.OUTPUT_CLOSED
         assert watch.stderr is not None
         assert watch.stderr.read() == ""
 
@@ -110,7 +110,7 @@ def test_interrupted_watch_terminates_by_sigint(kvorum: Shell, begin: str) -> No
     with started(kvorum.endpoints, "watch", "--prefix", "house/", "--from", begin) as watch:
         line_of(watch)
         watch.send_signal(signal.SIGINT)
-        assert watch.wait(PATIENCE_SECONDS) == -signal.SIGINT
+        assert watch.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGINT
         assert watch.stderr is not None
         assert watch.stderr.read().strip() == "kvorum: interrupted"
 
@@ -127,7 +127,7 @@ def test_signal_also_terminates_the_exec_command(
         watch.send_signal(number)
         assert watch.stdout is not None
         assert watch.stdout.read() == "", "the pipe closes when all child processes have exited"
-        assert watch.wait(PATIENCE_SECONDS) == -number
+        assert watch.wait(WAIT_TIMEOUT_SECONDS) == -number
 
 
 @pytest.mark.slow
@@ -139,7 +139,7 @@ def test_exec_command_that_ignores_sigterm_is_killed(kvorum: Shell, begin: str) 
         watch.send_signal(signal.SIGTERM)
         assert watch.stdout is not None
         assert watch.stdout.read() == "", "the pipe closes when all child processes have exited"
-        assert watch.wait(PATIENCE_SECONDS) == -signal.SIGTERM
+        assert watch.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGTERM
 
 
 def test_exec_command_receives_signals_after_output_is_closed(
@@ -156,7 +156,7 @@ def test_exec_command_receives_signals_after_output_is_closed(
         watch.stdout.close()
         assert kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "1")
         watch.send_signal(signal.SIGTERM)
-        assert watch.wait(PATIENCE_SECONDS) == -signal.SIGTERM
+        assert watch.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGTERM
         assert not (tmp_path / "end").exists()
 
 

@@ -34,7 +34,7 @@ from kvorum._cluster.status import cluster_status
 from kvorum._core.scan import items
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.wire.stream import dial
-from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster, eventually, python_path
+from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, Cluster, eventually, python_path
 
 
 async def test_put_get_delete(kv: AsyncClient) -> None:
@@ -208,7 +208,7 @@ def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:
     with pytest.raises(WrongLoop, match="start a new watch"):
         asyncio.run(anext(watch))
 
-    async def be_renewed() -> None:
+    async def wait_for_renewal() -> None:
         """Wait until the lock is renewed on the new event loop."""
         await leave("loops/2")
         before = lock.remaining
@@ -219,7 +219,7 @@ def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:
         await eventually(is_renewed, "the lock is renewed")
         assert await kv.count(prefix="loops/") == 2
 
-    asyncio.run(be_renewed())
+    asyncio.run(wait_for_renewal())
     asyncio.run(lock.release())
     asyncio.run(kv.close())
     with pytest.raises(ClientClosed):
@@ -235,7 +235,7 @@ def test_blocking_client_supports_the_same_operations(cluster: Cluster) -> None:
         assert kv.count(prefix="sync/") == 4
 
 
-FORKING = """
+FORK_SCRIPT = """
 import asyncio, os, sys
 from kvorum import AsyncClient
 
@@ -257,11 +257,11 @@ asyncio.run(main())
 def test_forked_child_exit_does_not_break_the_parent_client(cluster: Cluster) -> None:
     """The exiting child closes the event loop that it shares with the parent."""
     done = subprocess.run(
-        [sys.executable, "-c", FORKING, cluster.endpoints],
+        [sys.executable, "-c", FORK_SCRIPT, cluster.endpoints],
         env=os.environ | {"PYTHONPATH": python_path()},
         capture_output=True,
         text=True,
-        timeout=PATIENCE_SECONDS,
+        timeout=WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert done.stdout == "2\n", done.stderr

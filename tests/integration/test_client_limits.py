@@ -26,7 +26,7 @@ from kvorum import (
 )
 from kvorum._core import pending
 from kvorum._io import caller
-from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster
+from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, Cluster
 
 MIB = 1 << 20
 KEY = "k" * (9 * MIB)
@@ -126,7 +126,7 @@ async def test_txn_operation_limit_error_suggests_a_transaction(
 
 
 def test_blocking_client_enforces_the_same_limits(cluster: Cluster) -> None:
-    with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
+    with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         with pytest.raises(LimitExceeded, match="9437184 bytes; the request size limit is"):
             kv.get(KEY)
         with pytest.raises(LimitExceeded, match="bytes in one partition"):
@@ -143,8 +143,8 @@ async def test_calls_beyond_the_pending_limit_raise_busy(
     async with cluster.client() as kv:
         await kv.put("small", "1")
         puts = (kv.put(f"flood/{number}", "1") for number in range(3_000))
-        answers = await asyncio.gather(*puts, return_exceptions=True)
-        assert [type(answer) for answer in answers] == [PutResult] * 1_000 + [Busy] * 2_000
+        results = await asyncio.gather(*puts, return_exceptions=True)
+        assert [type(result) for result in results] == [PutResult] * 1_000 + [Busy] * 2_000
         assert await kv.count(prefix="flood/") == 1_000
 
 
@@ -166,7 +166,7 @@ async def test_bulk_methods_accept_more_keys_than_the_pending_limit(
 
 NAN = float("nan")
 
-NO_NUMBERS: dict[str, Call] = {
+INVALID_NUMBER_CALLS: dict[str, Call] = {
     "revision": lambda kv: kv.get("a", revision=1 << 63),
     "negative revision": lambda kv: kv.get("a", revision=-1),
     "revision of a scan": lambda kv: scan(kv, "a", 1 << 63),
@@ -182,7 +182,7 @@ NO_NUMBERS: dict[str, Call] = {
 }
 
 
-@pytest.mark.parametrize("call", NO_NUMBERS.values(), ids=NO_NUMBERS)
+@pytest.mark.parametrize("call", INVALID_NUMBER_CALLS.values(), ids=INVALID_NUMBER_CALLS)
 async def test_invalid_numbers_are_rejected(kv: AsyncClient, call: Call) -> None:
     with pytest.raises(InvalidRequest, match="it must"):
         await call(kv)

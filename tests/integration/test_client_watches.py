@@ -50,14 +50,14 @@ class Writers:
             finally:
                 self._stop.set()
 
-    async def wrote(self, more: int) -> None:
-        """Wait until `more` additional writes have completed."""
-        goal = len(self.written) + more
+    async def wait_for_writes(self, count: int) -> None:
+        """Wait until `count` additional writes have completed."""
+        target = len(self.written) + count
 
         async def done() -> bool:
-            return len(self.written) >= goal
+            return len(self.written) >= target
 
-        await eventually(done, f"{more} more writes succeed")
+        await eventually(done, f"{count} more writes succeed")
 
 
 async def read(watch: Watch, count: int) -> list[Event]:
@@ -108,15 +108,15 @@ async def test_watch_delivers_each_event_once_when_nodes_fail(
             following = asyncio.create_task(follow())
             async with writers.working():
                 for _ in range(3):
-                    await writers.wrote(300)
+                    await writers.wait_for_writes(300)
                     victim = await serving(cluster, watch)
                     victim.signal(signal_number)
-                    await writers.wrote(300)
+                    await writers.wait_for_writes(300)
 
-                    async def is_elsewhere(victim: NodeProcess = victim) -> bool:
+                    async def has_moved(victim: NodeProcess = victim) -> bool:
                         return server_of(cluster, watch) not in (None, victim)
 
-                    await eventually(is_elsewhere, "another node serves the watch")
+                    await eventually(has_moved, "another node serves the watch")
                     if signal_number is signal.SIGKILL:
                         victim.wait()
                         victim.start()
@@ -233,10 +233,13 @@ async def test_one_watch_covers_several_partitions(tmp_path: Path) -> None:
             assert {event.key.decode() for event in events} == set(names)
             places = watch.places
         assert len(places) == 4
-        async with kv.view(prefix="p/") as view, kv.watch(prefix="p/", from_revision=places) as on:
+        async with (
+            kv.view(prefix="p/") as view,
+            kv.watch(prefix="p/", from_revision=places) as resumed,
+        ):
             await kv.delete("p/7")
             await view.wait_for()
             assert len(view) == 99
-            while (event := await anext(on)).kind == "put":
+            while (event := await anext(resumed)).kind == "put":
                 assert event.value == b"new", "repeats at most the last revision of a partition"
             assert event.key == b"p/7"

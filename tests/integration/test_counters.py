@@ -106,11 +106,11 @@ async def test_update_with_unknown_outcome_is_not_retried(
         return b"perhaps"
 
     change: Change = stop_leader
-    async with AsyncClient(cluster.endpoints, sessions=False) as forgetful:
-        await forgetful.put("unknown", "old")
+    async with AsyncClient(cluster.endpoints, sessions=False) as sessionless:
+        await sessionless.put("unknown", "old")
         try:
             with pytest.raises(UnknownOutcome):
-                await forgetful.update("unknown", change, timeout=2)
+                await sessionless.update("unknown", change, timeout=2)
         finally:
             leader.signal(signal.SIGCONT)
     assert calls == [b"old"]

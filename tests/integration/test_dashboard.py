@@ -12,7 +12,7 @@ from kvorum import AsyncClient
 from kvorum_cli.views.output import escape
 from kvorum_server.http.dashboard import FILES
 from tests.integration.browser import chromium
-from tests.kit.cluster import PATIENCE_SECONDS, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, running_cluster
 from tests.kit.guarded import PASSWORD, guarded_cluster
 
 pytestmark = pytest.mark.timeout(180)
@@ -38,7 +38,7 @@ HOSTILE_KEYS = (
     b"%41+&#?=",
     b"w" * 8000,
 )
-PATIENCE_MS = 1000 * PATIENCE_SECONDS
+TIMEOUT_MS = 1000 * WAIT_TIMEOUT_SECONDS
 
 
 async def overflows(page: Page) -> bool:
@@ -72,7 +72,7 @@ async def contrast(page: Page, selector: str) -> float:
 
 
 async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=TIMEOUT_MS)
     async with (
         chromium() as browser,
         running_cluster(tmp_path, options=["--partitions", "4"]) as cluster,
@@ -124,7 +124,7 @@ async def test_dashboard_shows_keys_and_node_failures(tmp_path: Path) -> None:
 
 
 async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path: Path) -> None:
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=TIMEOUT_MS)
     async with (
         chromium() as browser,
         running_cluster(tmp_path, 1, options=["--partitions", "16"]) as cluster,
@@ -132,8 +132,8 @@ async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path:
         site = f"http://{cluster.nodes[0].address}"
         page = await browser.new_page()
         for path in FILES:
-            answer = await page.request.get(site + path)
-            assert answer.headers["content-security-policy"].startswith("default-src 'self'")
+            response = await page.request.get(site + path)
+            assert response.headers["content-security-policy"].startswith("default-src 'self'")
         for scheme in ("light", "dark"):
             page = await browser.new_page(viewport=PHONE, color_scheme=scheme)  # type: ignore[arg-type]
             await page.goto(f"{site}/#ready")
@@ -148,7 +148,7 @@ async def test_dashboard_is_readable_on_a_phone_in_light_and_dark_mode(tmp_path:
 
 
 async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> None:
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=TIMEOUT_MS)
     async with chromium() as browser, guarded_cluster(tmp_path, 1, options=EDITING) as cluster:
         async with cluster.client() as root:
             await root.grant("team", capabilities=["status"])
@@ -211,7 +211,7 @@ async def test_dashboard_shows_only_what_the_roles_permit(tmp_path: Path) -> Non
 @contextlib.asynccontextmanager
 async def dashboard(directory: Path, *options: str) -> AsyncIterator[tuple[Page, AsyncClient]]:
     """Yield the dashboard of a new node and a client. Fail on script errors and CSP violations."""
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=TIMEOUT_MS)
     async with (
         chromium() as browser,
         running_cluster(directory, 1, options=["--partitions", "2", *options]) as cluster,

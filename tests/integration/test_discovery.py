@@ -173,7 +173,7 @@ def test_the_command_line_finds_a_cluster_by_name(
     nodes = kvorum.json("status")["nodes"]
     assert isinstance(nodes, list)
     assert len(nodes) == len(cluster.nodes)
-    nowhere = Shell(f"srv://{names.address}/nowhere.test", capsysbinary)
+    unresolvable = Shell(f"srv://{names.address}/nowhere.test", capsysbinary)
     for subcommand in (("status",), ("get", "greeting")):
-        line = nowhere(*subcommand, "--timeout", "0.5", code=4)
+        line = unresolvable(*subcommand, "--timeout", "0.5", code=4)
         assert f"srv://{names.address}/nowhere.test does not exist" in line

@@ -24,10 +24,10 @@ from kvorum_proto.cluster_pb2 import StatusRequest, StatusResponse
 from tests.integration.dig import dig, need_dig
 from tests.integration.test_readme import run, steps
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     free_ports,
 )
@@ -35,9 +35,9 @@ from tests.kit.protocols import each_protocol
 
 ZONE = "kvorum.internal"
 SERVICE = f"_kvorum._tcp.{ZONE}"
-OUT_SECONDS_MAX = 2.0
+REMOVAL_SECONDS_MAX = 2.0
 """The time within which a crashed node must disappear from DNS responses."""
-EVEN_WITHIN = 0.15
+BALANCE_TOLERANCE = 0.15
 ROUND_ROBIN = ("grpc.service_config", '{"loadBalancingConfig": [{"round_robin": {}}]}')
 
 
@@ -46,8 +46,8 @@ class NamedCluster(Cluster):
 
     def __init__(self, directory: Path, consensus: str) -> None:
         self.port, self.dns_port = free_ports(2)
-        places = [Place(f"127.0.0.{number}:{self.port}") for number in (1, 2, 3)]
-        super().__init__(directory, places=places, options=("--consensus", consensus))
+        locations = [Location(f"127.0.0.{number}:{self.port}") for number in (1, 2, 3)]
+        super().__init__(directory, locations=locations, options=("--consensus", consensus))
 
     def start(self) -> None:
         """Start every node that is not running."""
@@ -55,7 +55,7 @@ class NamedCluster(Cluster):
             if not node.running:
                 node.start("--dns-listen", self.dns_of(node))
 
-    def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
+    def client(self, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client that is configured with DNS server addresses only."""
         endpoints = [f"srv://{self.dns_of(node)}/{SERVICE}" for node in self.nodes]
         return AsyncClient(endpoints, timeout=timeout, balancing="round_robin")
@@ -127,13 +127,13 @@ async def test_dig_finds_the_nodes_their_ports_and_their_leader(tmp_path: Path) 
         assert sorted(dig(first, SERVICE, "SRV", "+short", "+tcp").splitlines()) == [
             f"0 1 {cluster.port} n{number}.node.{ZONE}." for number in (1, 2, 3)
         ]
-        for question, words in (
+        for question, fragments in (
             ((f"n9.node.{ZONE}",), ("status: NXDOMAIN", " 1 IN SOA ")),
             (("example.org",), ("status: REFUSED", "recursion requested but not available")),
             ((f"nodes.{ZONE}",), ("status: NOERROR", "flags: qr aa rd;", " 1 IN A ")),
         ):
             answer = " ".join(dig(first, *question).split())
-            assert all(word in answer for word in words), answer
+            assert all(fragment in answer for fragment in fragments), answer
 
 
 async def test_stub_resolver_fails_over_and_an_isolated_node_returns_servfail(
@@ -197,10 +197,10 @@ async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
     """Write and read with all clients before, during and after the block. No call may fail."""
     rounds: Counter[str] = Counter()
     workers = {f"worker/{number}": kv for number, kv in enumerate([*clients] * 4)}
-    is_over = asyncio.Event()
+    stop = asyncio.Event()
 
     async def work(key: str, kv: AsyncClient) -> None:
-        while not is_over.is_set():
+        while not stop.is_set():
             value = str(rounds[key]).encode()
             await kv.put(key, value)
             item = await kv.get(key)
@@ -223,7 +223,7 @@ async def load(clients: Sequence[AsyncClient]) -> AsyncIterator[None]:
         await all_progress()
         yield
         await all_progress()
-        is_over.set()
+        stop.set()
 
 
 async def check_even(
@@ -248,7 +248,7 @@ async def check_even(
         await asyncio.gather(*map(read, clients))
         counts = [after - old for after, old in zip(await answered(), before, strict=True)]
         mean = reads * len(clients) / len(nodes)
-        return all(abs(count - mean) <= EVEN_WITHIN * mean for count in counts)
+        return all(abs(count - mean) <= BALANCE_TOLERANCE * mean for count in counts)
 
     await eventually(is_even, f"{', '.join(node.name for node in nodes)} answer equally often")
 
@@ -264,7 +264,7 @@ async def test_dns_clients_see_no_errors_when_a_node_dies(consensus: str, tmp_pa
             victim.kill()
             died = time.monotonic()
             await named(cluster, others, others)
-            assert time.monotonic() - died < OUT_SECONDS_MAX
+            assert time.monotonic() - died < REMOVAL_SECONDS_MAX
         await check_even(clients, cluster, others)
         async with load(clients):
             cluster.start()
@@ -284,7 +284,7 @@ def test_discovery_walkthrough_matches_the_docs(tmp_path: Path) -> None:
     def check(command: str, expected: str) -> None:
         """Run `command` and check its output, allowing DNS a moment to catch up."""
         pattern = re.escape(expected).replace(re.escape("..."), ".*")
-        deadline = time.monotonic() + (OUT_SECONDS_MAX if command.startswith("dig") else 0)
+        deadline = time.monotonic() + (REMOVAL_SECONDS_MAX if command.startswith("dig") else 0)
         while not re.fullmatch(pattern, shown := run(command, endpoints, tmp_path), re.DOTALL):
             assert time.monotonic() < deadline, f"$ {command}\n{shown}"
 

@@ -68,11 +68,11 @@ def all_examples() -> Iterator[tuple[str, str]]:
                 if key[0] != "_"
             }
             documented |= {f"{name}.{key}": value for key, value in members.items()}
-        for place, value in documented.items():
+        for qualname, value in documented.items():
             for code in examples_of(value):
                 if code not in seen:
                     seen.add(code)
-                    yield place, code
+                    yield qualname, code
     for page in PAGES:
         text = (Path(__file__).parents[2] / page).read_text(encoding="utf-8")
         for number, code in enumerate(
@@ -95,12 +95,12 @@ ADMINISTRATION = {
 }
 """The methods that require more permissions than those for one namespace."""
 NAMESPACED = [
-    (place, code)
-    for place, code in EXAMPLES
-    if "Client(" not in code and place not in ADMINISTRATION
+    (qualname, code)
+    for qualname, code in EXAMPLES
+    if "Client(" not in code and qualname not in ADMINISTRATION
 ]
 """The examples that use only `kv` and also work for a client with a namespace."""
-NEED_TLS = [(place, code) for place, code in EXAMPLES if place.endswith("able_auth")]
+NEED_TLS = [(qualname, code) for qualname, code in EXAMPLES if qualname.endswith("able_auth")]
 PLAINTEXT = [example for example in EXAMPLES if example not in NEED_TLS]
 NEW_NODE = "10.0.0.4:7400"
 """The address of the node that examples add. It is replaced by a port that the test owns."""
@@ -160,8 +160,10 @@ async def run(cluster: Cluster, code: str, **options: Any) -> None:
         await asyncio.to_thread(run_blocking, cluster, code, options)
 
 
-@pytest.mark.parametrize(("place", "code"), PLAINTEXT, ids=[place for place, _ in PLAINTEXT])
-async def test_the_example_runs(cluster: Cluster, place: str, code: str) -> None:
+@pytest.mark.parametrize(
+    ("qualname", "code"), PLAINTEXT, ids=[qualname for qualname, _ in PLAINTEXT]
+)
+async def test_the_example_runs(cluster: Cluster, qualname: str, code: str) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         await run(cluster, code.replace(NEW_NODE, f"127.0.0.1:{unused.getsockname()[1]}"))
@@ -169,7 +171,7 @@ async def test_the_example_runs(cluster: Cluster, place: str, code: str) -> None
             async with AsyncClient(cluster.endpoints) as kv:
                 for node in (await kv.membership()).expected:
                     await kv.remove_member(node.name)
-    assert place.partition(".")[0] in kvorum.__all__ or place.startswith(PAGES)
+    assert qualname.partition(".")[0] in kvorum.__all__ or qualname.startswith(PAGES)
 
 
 def test_every_public_method_has_an_example() -> None:
@@ -183,19 +185,21 @@ def test_every_public_method_has_an_example() -> None:
     assert missing == []
 
 
-@pytest.mark.parametrize(("place", "code"), NAMESPACED, ids=[place for place, _ in NAMESPACED])
+@pytest.mark.parametrize(
+    ("qualname", "code"), NAMESPACED, ids=[qualname for qualname, _ in NAMESPACED]
+)
 async def test_example_runs_with_only_namespace_permissions(
-    guarded: GuardedCluster, place: str, code: str
+    guarded: GuardedCluster, qualname: str, code: str
 ) -> None:
     await run(guarded, code, namespace="team", tls=guarded.ca, user="team", password=PASSWORD)
-    assert place in dict(EXAMPLES)
+    assert qualname in dict(EXAMPLES)
 
 
 async def test_auth_examples_run_for_an_administrator(guarded: GuardedCluster) -> None:
     examples = dict(NEED_TLS)
     assert len(examples) == 2
-    for place in ("AsyncClient.disable_auth", "AsyncClient.enable_auth"):
-        await run(guarded, examples[place], tls=guarded.ca, user="root", password=PASSWORD)
+    for qualname in ("AsyncClient.disable_auth", "AsyncClient.enable_auth"):
+        await run(guarded, examples[qualname], tls=guarded.ca, user="root", password=PASSWORD)
 
 
 def test_examples_are_found_in_both_forms() -> None:

@@ -185,10 +185,10 @@ async def test_member_rejoins_automatically_after_losing_its_lease(kv: AsyncClie
         assert await party.members() == ()
         await until(party.observe(), ["sleeper"])
 
-        async def knows() -> bool:
+        async def knows_leader() -> bool:
             return presence.token > token
 
-        await eventually(knows, "the paused candidate has a new token")
+        await eventually(knows_leader, "the paused candidate has a new token")
     assert await party.members() == ()
 
 

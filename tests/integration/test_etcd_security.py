@@ -25,7 +25,7 @@ from kvorum_server.transport.call_guard import REQUIREMENTS, NoLogin, requiremen
 from kvorum_server.transport.status import Status
 from tests.integration.test_audit_log import Audit
 from tests.kit.certificates import Authority
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, eventually, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually, running_cluster
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 from tests.kit.etcd_watch import WatchClient
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
@@ -86,7 +86,7 @@ class Caller:
         call = getattr(self.stub, method)(
             iter([request]) if sends_stream else request,
             metadata=[("token", token)] if token else [],
-            timeout=PATIENCE_SECONDS,
+            timeout=WAIT_TIMEOUT_SECONDS,
         )
         try:
             return await (call.read() if receives_stream else call)
@@ -103,7 +103,9 @@ class Caller:
         )
         context = self._guarded.tls.client()
         try:
-            response = urllib.request.urlopen(http_request, None, PATIENCE_SECONDS, context=context)
+            response = urllib.request.urlopen(
+                http_request, None, WAIT_TIMEOUT_SECONDS, context=context
+            )
         except urllib.error.HTTPError as error:
             response = error
         with response:
@@ -191,8 +193,8 @@ async def test_each_method_requires_a_login_and_its_capability(caller: Caller) -
         assert await caller.outcome("", method) == ANONYMOUS, method
         assert await caller.outcome("forged", method) == INVALID_TOKEN, method
         if isinstance(required, str):
-            lacking = "status" if required == "members" else "team"
-            assert await caller.outcome(lacking, method) == DENIED, method
+            unauthorized_user = "status" if required == "members" else "team"
+            assert await caller.outcome(unauthorized_user, method) == DENIED, method
             assert await caller.outcome(required, method) != DENIED, method
     assert (await caller.call("forged", "AuthStatus")).enabled
 
@@ -473,9 +475,9 @@ async def test_flooding_connection_leaves_a_share_for_others(tmp_path: Path, met
         followers = [node for node in cluster.nodes if node is not leader]
         async with (
             grpc.aio.insecure_channel(leader.address, OWN_CONNECTION) as flooding,
-            grpc.aio.insecure_channel(leader.address, OWN_CONNECTION) as modest,
+            grpc.aio.insecure_channel(leader.address, OWN_CONNECTION) as other_channel,
         ):
-            flood, other = (getattr(EtcdStub(one), method) for one in (flooding, modest))
+            flood, other = (getattr(EtcdStub(one), method) for one in (flooding, other_channel))
             await asyncio.gather(flood(request), other(request))
             for node in followers:
                 node.signal(signal.SIGSTOP)  # admitted writes now stay in flight
@@ -483,7 +485,7 @@ async def test_flooding_connection_leaves_a_share_for_others(tmp_path: Path, met
             assert await failure(calls[-1]) == TOO_MANY
             admitted = other(request)
             read = pb.RangeRequest(key=b"k", serializable=True)
-            await EtcdStub(modest).Range(read)
+            await EtcdStub(other_channel).Range(read)
             for node in followers:
                 node.signal(signal.SIGCONT)
             await admitted

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import PATIENCE_SECONDS, UNREACHABLE, Cluster
+from tests.kit.cluster import UNREACHABLE, WAIT_TIMEOUT_SECONDS, Cluster
 from tests.kit.fork_server import KVORUM, ForkServer
 from tests.kit.shell import Shell
 
 CodeOf = Callable[[list[str], Path, Path], int]
 
-LOSER = f"""{sys.executable} -c '
+REVOKE_LEASES_COMMAND = f"""{sys.executable} -c '
 import os, signal, kvorum
 with kvorum.Client(os.environ["KVORUM_ENDPOINTS"]) as kv:
     for lease in kv.leases():
@@ -43,9 +43,9 @@ def code_of(cluster: Cluster, fork_server: ForkServer) -> CodeOf:
     """Return a function that runs the CLI with redirected output and returns its exit code."""
     environment = {"KVORUM_ENDPOINTS": cluster.endpoints, "PATH": "/usr/bin:/bin"}
 
-    def run(words: list[str], output: Path, errors: Path) -> int:
-        process = fork_server.start(KVORUM, words, environment, output=output, errors=errors)
-        return process.wait(PATIENCE_SECONDS)
+    def run(arguments: list[str], output: Path, errors: Path) -> int:
+        process = fork_server.start(KVORUM, arguments, environment, output=output, errors=errors)
+        return process.wait(WAIT_TIMEOUT_SECONDS)
 
     return run
 
@@ -55,16 +55,16 @@ def code_of(cluster: Cluster, fork_server: ForkServer) -> CodeOf:
 def test_exit_code_is_kept_when_output_is_unwritable(
     code: Exit, line: str, kvorum: Shell, code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:
-    fine, full, words = tmp_path / "fine", full_disk / "full", line.split()
+    writable, full, arguments = tmp_path / "fine", full_disk / "full", line.split()
     kvorum("put", "key", "value")
-    assert code_of(words, fine, fine) == code
-    assert code_of(words, fine, full) == code
-    assert code_of(words, full, full) == (Exit.INPUT_OUTPUT if code == Exit.OK else code)
+    assert code_of(arguments, writable, writable) == code
+    assert code_of(arguments, writable, full) == code
+    assert code_of(arguments, full, full) == (Exit.INPUT_OUTPUT if code == Exit.OK else code)
 
 
 @pytest.mark.slow
 def test_lost_lock_exit_code_is_kept_when_stderr_is_unwritable(
     code_of: CodeOf, tmp_path: Path, full_disk: Path
 ) -> None:
-    words = ["lock", "lost", "--ttl", "2", "--", "sh", "-c", LOSER]
-    assert code_of(words, tmp_path / "fine", full_disk / "full") == Exit.LOST
+    arguments = ["lock", "lost", "--ttl", "2", "--", "sh", "-c", REVOKE_LEASES_COMMAND]
+    assert code_of(arguments, tmp_path / "fine", full_disk / "full") == Exit.LOST

@@ -75,15 +75,17 @@ async def test_leader_crash_behind_http2_proxies_is_linearizable(tmp_path: Path)
     """Clients and peers reach each node only through its proxy."""
     cluster = Cluster(tmp_path)
     behind = loopback(3)
-    ways = {node.address: place.address for node, place in zip(cluster.nodes, behind, strict=True)}
+    backends = {
+        node.address: location.address for node, location in zip(cluster.nodes, behind, strict=True)
+    }
     cluster.transport = "grpc"
     history = History()
 
     def start(node: NodeProcess) -> None:
-        inside = ("--listen", ways[node.address], "--advertise", node.address)
+        inside = ("--listen", backends[node.address], "--advertise", node.address)
         node.start(*inside, "--peer-transport", "grpc")
 
-    with http2_proxies(ways):
+    with http2_proxies(backends):
         try:
             for node in cluster.nodes:
                 start(node)
@@ -138,10 +140,10 @@ async def test_acknowledged_writes_survive_killing_all_nodes(
         async with cluster.client(timeout=1.0) as kv:
             writers = [asyncio.create_task(write(kv, worker)) for worker in range(64)]
 
-            async def enough() -> bool:
+            async def has_enough_writes() -> bool:
                 return len(acknowledged) > 3_000
 
-            await eventually(enough, "3,000 writes are acknowledged")
+            await eventually(has_enough_writes, "3,000 writes are acknowledged")
             killed.set()
             for node in cluster.nodes:
                 node.signal(signal.SIGKILL)
@@ -183,8 +185,8 @@ async def test_follower_behind_the_compacted_log_receives_a_snapshot(
             behind.start()
             await _caught_up(cluster)
             assert "snapshot installed" in behind.log
-        async with AsyncClient(behind.address) as alone:
-            stale = [item async for item in alone.scan(prefix="missed/", max_staleness=60)]
+        async with AsyncClient(behind.address) as direct_client:
+            stale = [item async for item in direct_client.scan(prefix="missed/", max_staleness=60)]
             assert len(stale) == 100
 
 
@@ -238,14 +240,14 @@ async def test_write_quorum_two_of_five_needs_four_nodes_to_elect(tmp_path: Path
         # Three of five are a majority, but two of them never received these writes.
         with pytest.raises(KvorumError):
             await kv.put("nobody", "leads", timeout=3.0)
-        assert not any([await _leads(cluster, node) for node in (witness, *others[:2])])
+        assert not any([await _is_leader(cluster, node) for node in (witness, *others[:2])])
 
         others[2].start()
         found = await kv.get_many(list(written))
         assert {key: item and item.value for key, item in found.items()} == written
 
 
-async def _leads(cluster: Cluster, node: NodeProcess) -> bool:
+async def _is_leader(cluster: Cluster, node: NodeProcess) -> bool:
     status = await cluster.status(node)
     return status is not None and "leader" in {one.role for one in status.groups if one.group}
 
@@ -255,8 +257,8 @@ async def _caught_up(cluster: Cluster) -> None:
     leader = await cluster.leader()
     index = await cluster.applied(leader)
 
-    async def all_there() -> bool:
+    async def all_have_applied() -> bool:
         applied = [await cluster.applied(node) for node in cluster.nodes]
         return min(applied) >= index
 
-    await eventually(all_there, f"all nodes have applied entry {index}")
+    await eventually(all_have_applied, f"all nodes have applied entry {index}")

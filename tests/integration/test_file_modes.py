@@ -6,19 +6,21 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.kit.cluster import PATIENCE_SECONDS, free_ports, python_path, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports, python_path, running_cluster
 
 
-def kvorum(*words: object) -> None:
+def kvorum(*arguments: object) -> None:
     """Run the command line with a umask that masks nothing."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")
+    }
     done = subprocess.run(
-        [sys.executable, "-c", "from kvorum_cli.main import main; main()", *map(str, words)],
-        env=kept | {"PYTHONPATH": python_path()},
+        [sys.executable, "-c", "from kvorum_cli.main import main; main()", *map(str, arguments)],
+        env=inherited | {"PYTHONPATH": python_path()},
         umask=0,
         capture_output=True,
         text=True,
-        timeout=2 * PATIENCE_SECONDS,
+        timeout=2 * WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -11,10 +11,10 @@ from kvorum import AsyncClient
 from tests.integration.test_tls import flags, security
 from tests.kit.certificates import Authority
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     loopback,
 )
@@ -46,12 +46,12 @@ async def test_existing_and_new_clients_work_during_a_flood(
     authority = Authority(tmp_path / "certificates")
     tls = security(authority) if is_encrypted else False
     launcher = ("sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh")
-    cluster = Cluster(tmp_path, 1, places=[Place(loopback(1)[0].address, launcher)])
+    cluster = Cluster(tmp_path, 1, locations=[Location(loopback(1)[0].address, launcher)])
     (node,) = cluster.nodes
     flood: asyncio.subprocess.Process | None = None
     try:
         node.start(*(flags(authority, node.name) if is_encrypted else ()))
-        async with AsyncClient(node.address, timeout=PATIENCE_SECONDS, tls=tls) as known:
+        async with AsyncClient(node.address, timeout=WAIT_TIMEOUT_SECONDS, tls=tls) as known:
             await known.put("known", "0")
             memory, files = memory_kib(node), open_files(node)
             flood = await asyncio.create_subprocess_exec(
@@ -66,7 +66,7 @@ async def test_existing_and_new_clients_work_during_a_flood(
             while not ending.done():
                 rounds += 1
                 await known.put("known", str(rounds))
-                async with AsyncClient(node.address, timeout=PATIENCE_SECONDS, tls=tls) as new:
+                async with AsyncClient(node.address, timeout=WAIT_TIMEOUT_SECONDS, tls=tls) as new:
                     await new.put("new", str(rounds))
             assert await ending == b"done\n"
             assert rounds > 1

@@ -23,7 +23,7 @@ from kvorum_server.transport.http2.engine import STREAM_WINDOW_BYTES
 from kvorum_server.transport.http2.messages import MESSAGE_BYTES_MAX
 from kvorum_server.transport.status import Status
 from tests.kit import http2
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, eventually, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, eventually, running_cluster
 from tests.kit.http2 import ENHANCE_YOUR_CALM, Response, SocketClient, connected, frame, message
 
 pytestmark = pytest.mark.timeout(240)
@@ -49,21 +49,23 @@ def memory_mib(node: NodeProcess, field: str) -> int:
     return int(found[1]) >> 10
 
 
-class Scene:
+class Harness:
     """A node, the connections of the test, and a well-behaved grpcio client in its own thread."""
 
     def __init__(self, node: NodeProcess, stack: contextlib.AsyncExitStack) -> None:
         self.node = node
         self._stack = stack
         self._channel = stack.enter_context(grpc.insecure_channel(node.address))
-        self.is_over = threading.Event()
+        self.stop_requested = threading.Event()
 
     async def connect(self, count: int, **windows: int) -> list[SocketClient]:
         enter = self._stack.enter_async_context
         return [await enter(connected(self.node.address, **windows)) for _ in range(count)]
 
     def _call(self, path: str, request: bytes) -> bytes:
-        return bytes(self._channel.unary_unary(path, None, None)(request, timeout=PATIENCE_SECONDS))
+        return bytes(
+            self._channel.unary_unary(path, None, None)(request, timeout=WAIT_TIMEOUT_SECONDS)
+        )
 
     async def put(self, key: bytes, value: bytes) -> None:
         request = api.PutRequest(key=key, value=value).SerializeToString()
@@ -73,25 +75,25 @@ class Scene:
         """Write and read, without retries, until the test is over and once more after that."""
         is_last = False
         while not is_last:
-            is_last = self.is_over.wait(0.1)
+            is_last = self.stop_requested.wait(0.1)
             self._call(PUT, api.PutRequest(key=b"small", value=b"1").SerializeToString())
             assert VALUE in self._call(GET, GET_LARGE)
 
 
 @contextlib.asynccontextmanager
-async def check_bounded(directory: Path, growth_mib: int) -> AsyncIterator[Scene]:
+async def check_bounded(directory: Path, growth_mib: int) -> AsyncIterator[Harness]:
     async with running_cluster(directory, 1) as cluster, contextlib.AsyncExitStack() as stack:
-        scene = Scene(cluster.nodes[0], stack)
-        await scene.put(b"large", VALUE)
-        before = memory_mib(scene.node, "VmRSS")
-        served = asyncio.create_task(asyncio.to_thread(scene.check_served))
+        harness = Harness(cluster.nodes[0], stack)
+        await harness.put(b"large", VALUE)
+        before = memory_mib(harness.node, "VmRSS")
+        served = asyncio.create_task(asyncio.to_thread(harness.check_served))
         try:
-            yield scene
+            yield harness
         finally:
-            scene.is_over.set()
+            harness.stop_requested.set()
             await served
-        assert memory_mib(scene.node, "VmHWM") - before < growth_mib
-        assert "Traceback" not in scene.node.log
+        assert memory_mib(harness.node, "VmHWM") - before < growth_mib
+        assert "Traceback" not in harness.node.log
 
 
 def responses_of(clients: list[SocketClient]) -> list[Response]:
@@ -135,8 +137,8 @@ async def test_incomplete_messages_are_bounded(
     tmp_path: Path, connections: int, streams: int
 ) -> None:
     body = message(VALUE)[:-1]
-    async with check_bounded(tmp_path, REQUESTS_MIB) as scene:
-        clients = await scene.connect(connections)
+    async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
+        clients = await harness.connect(connections)
         for client in clients * streams:
             await upload(client, client.start(PUT), body, end=False)
         errors = Counter(response.error for response in responses_of(clients))
@@ -144,8 +146,8 @@ async def test_incomplete_messages_are_bounded(
 
 
 async def test_streams_without_a_message_are_bounded(tmp_path: Path) -> None:
-    async with check_bounded(tmp_path, REQUESTS_MIB) as scene:
-        clients = await scene.connect(12)
+    async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
+        clients = await harness.connect(12)
         for client in clients:
             for _ in range(10_000):
                 client.start(GET)
@@ -155,8 +157,8 @@ async def test_streams_without_a_message_are_bounded(tmp_path: Path) -> None:
 
 async def test_large_requests_of_endless_calls_are_bounded(tmp_path: Path) -> None:
     unknown_field = b"\x7a\x80\x80\x80\x01" + bytes(2 * MIB)
-    async with check_bounded(tmp_path, 2 * REQUESTS_MIB) as scene:
-        clients = await scene.connect(4)
+    async with check_bounded(tmp_path, 2 * REQUESTS_MIB) as harness:
+        clients = await harness.connect(4)
         for client in clients * 50:
             await upload(client, client.start(HEALTH_WATCH), message(unknown_field), end=True)
         running = [response for response in responses_of(clients) if not response.is_over]
@@ -166,8 +168,8 @@ async def test_large_requests_of_endless_calls_are_bounded(tmp_path: Path) -> No
 async def test_messages_that_expand_a_thousandfold_are_bounded(tmp_path: Path) -> None:
     sizes = (MESSAGE_BYTES_MAX, 4 * MESSAGE_BYTES_MAX)
     bodies = [message(zlib.compress(bytes(size)), compressed=True) for size in sizes]
-    async with check_bounded(tmp_path, REQUESTS_MIB) as scene:
-        (client,) = await scene.connect(1)
+    async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
+        (client,) = await harness.connect(1)
         for body in bodies * 150:  # together they fit in the connection's window
             client.send(client.start(PUT, [("grpc-encoding", "deflate")]), body, end=True)
         await client.wait_for_all()
@@ -196,23 +198,23 @@ def flood_of(kind: str, client: SocketClient) -> None:
 
 @pytest.mark.parametrize("kind", ["resets", "pings", "settings", "continuations", "headers"])
 async def test_floods_of_frames_are_bounded(tmp_path: Path, kind: str) -> None:
-    async with check_bounded(tmp_path, REQUESTS_MIB) as scene:
-        for client in await scene.connect(8):
+    async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
+        for client in await harness.connect(8):
             flood_of(kind, client)
             await client.round_trip()
             assert client.is_lost == (kind not in ("resets", "headers"))
 
 
 async def test_silent_and_slow_connections_are_closed(tmp_path: Path) -> None:
-    async with check_bounded(tmp_path, 32) as scene:
-        host, _, port = scene.node.address.rpartition(":")
-        (without_call,) = await scene.connect(1)
+    async with check_bounded(tmp_path, 32) as harness:
+        host, _, port = harness.node.address.rpartition(":")
+        (without_call,) = await harness.connect(1)
         streams = [await asyncio.open_connection(host, int(port)) for _ in range(3)]
         for (_, writer), size in zip(streams, (0, 10, len(http2.PREFACE)), strict=True):
             writer.write(http2.PREFACE[:size])
         for reader, writer in streams:
             with contextlib.closing(writer), contextlib.suppress(ConnectionError):
-                await asyncio.wait_for(reader.read(), PATIENCE_SECONDS)
+                await asyncio.wait_for(reader.read(), WAIT_TIMEOUT_SECONDS)
         await without_call.wait_until(lambda: False)
         assert without_call.is_lost
 
@@ -251,8 +253,8 @@ async def test_cancelled_writes_count_until_they_are_answered(tmp_path: Path) ->
 
 @pytest.mark.parametrize("blocked", ["window", "connection_window", "socket"])
 async def test_unread_large_replies_are_bounded(tmp_path: Path, blocked: str) -> None:
-    async with check_bounded(tmp_path, REPLIES_MIB) as scene:
-        clients = await scene.connect(60, **({} if blocked == "socket" else {blocked: 0}))
+    async with check_bounded(tmp_path, REPLIES_MIB) as harness:
+        clients = await harness.connect(60, **({} if blocked == "socket" else {blocked: 0}))
         for client in clients:
             if blocked == "socket":
                 client.transport.pause_reading()
@@ -265,17 +267,17 @@ async def test_unread_large_replies_are_bounded(tmp_path: Path, blocked: str) ->
 @pytest.mark.parametrize(("connections", "streams"), [(8, 50), (200, 2)])
 async def test_unread_scans_are_bounded(tmp_path: Path, connections: int, streams: int) -> None:
     request = api.ScanRequest(prefix=b"scan/").SerializeToString()
-    async with check_bounded(tmp_path, REPLIES_MIB) as scene:
+    async with check_bounded(tmp_path, REPLIES_MIB) as harness:
         for number in range(5):
-            await scene.put(b"scan/%d" % number, VALUE)
-        clients = await scene.connect(connections, window=0)
+            await harness.put(b"scan/%d" % number, VALUE)
+        clients = await harness.connect(connections, window=0)
         for client in clients * streams:
             client.call(SCAN, request)
         await wait_for_eviction(clients)
 
 
-async def connect_watchers(scene: Scene, streams: int) -> SocketClient:
-    (client,) = await scene.connect(1, window=http2.DEFAULT_WINDOW)
+async def connect_watchers(harness: Harness, streams: int) -> SocketClient:
+    (client,) = await harness.connect(1, window=http2.DEFAULT_WINDOW)
     for _ in range(streams):
         client.call(WATCH, WATCH_EVENTS)
     await client.wait_for_each(lambda response: response.header_blocks)
@@ -287,10 +289,10 @@ async def test_watchers_that_do_not_read_lose_no_event(
     tmp_path: Path, connections: int, streams: int
 ) -> None:
     values = [b"%d" % number + VALUE for number in range(2)]
-    async with check_bounded(tmp_path, REPLIES_MIB) as scene:
-        clients = [await connect_watchers(scene, streams) for _ in range(connections)]
+    async with check_bounded(tmp_path, REPLIES_MIB) as harness:
+        clients = [await connect_watchers(harness, streams) for _ in range(connections)]
         for value in values:
-            await scene.put(b"events", value)
+            await harness.put(b"events", value)
         if connections > 1:  # a single connection is held to its share for much longer
             await wait_for_eviction(clients)
         size = sum(map(len, values))
@@ -314,18 +316,18 @@ async def test_watchers_that_do_not_read_lose_no_event(
 async def test_concurrent_gets_all_succeed(tmp_path: Path, key: bytes, count: int) -> None:
     request = api.GetRequest(key=key).SerializeToString()
     async with (
-        check_bounded(tmp_path, REPLIES_MIB) as scene,
-        grpc.aio.insecure_channel(scene.node.address) as channel,
+        check_bounded(tmp_path, REPLIES_MIB) as harness,
+        grpc.aio.insecure_channel(harness.node.address) as channel,
     ):
-        await scene.put(b"small", b"1")
+        await harness.put(b"small", b"1")
         get = channel.unary_unary(GET, None, len)
         sizes = await asyncio.gather(*(get(request, timeout=100) for _ in range(count)))
         assert min(sizes) > (len(VALUE) if key == b"large" else 0)
 
 
 async def test_concurrent_puts_all_succeed(tmp_path: Path) -> None:
-    async with check_bounded(tmp_path, REQUESTS_MIB) as scene:
-        (client,) = await scene.connect(1)
+    async with check_bounded(tmp_path, REQUESTS_MIB) as harness:
+        (client,) = await harness.connect(1)
         for number in range(4000):
             client.call(PUT, api.PutRequest(key=b"%d" % number, value=b"v").SerializeToString())
         await client.wait_for_all()
@@ -335,10 +337,10 @@ async def test_concurrent_puts_all_succeed(tmp_path: Path) -> None:
 @pytest.mark.parametrize("connections", [1, 100])
 async def test_concurrent_scans_all_succeed(tmp_path: Path, connections: int) -> None:
     request = api.ScanRequest(prefix=b"scan/").SerializeToString()
-    async with check_bounded(tmp_path, REPLIES_MIB) as scene:
+    async with check_bounded(tmp_path, REPLIES_MIB) as harness:
         for number in range(2):
-            await scene.put(b"scan/%d" % number, VALUE)
-        clients = await scene.connect(connections)
+            await harness.put(b"scan/%d" % number, VALUE)
+        clients = await harness.connect(connections)
         for client in clients * (100 // connections):
             client.call(SCAN, request)
         await asyncio.gather(*(client.wait_for_all() for client in clients))
@@ -349,10 +351,15 @@ async def test_concurrent_scans_all_succeed(tmp_path: Path, connections: int) ->
 async def test_thousand_watchers_all_receive_a_large_value(
     tmp_path: Path, connections: int
 ) -> None:
-    async with check_bounded(tmp_path, REPLIES_MIB) as scene, contextlib.AsyncExitStack() as stack:
+    async with (
+        check_bounded(tmp_path, REPLIES_MIB) as harness,
+        contextlib.AsyncExitStack() as stack,
+    ):
         options = [("grpc.use_local_subchannel_pool", 1)]
         channels = [
-            await stack.enter_async_context(grpc.aio.insecure_channel(scene.node.address, options))
+            await stack.enter_async_context(
+                grpc.aio.insecure_channel(harness.node.address, options)
+            )
             for _ in range(connections)
         ]
         watches = [
@@ -365,5 +372,5 @@ async def test_thousand_watchers_all_receive_a_large_value(
             while await watch.read() < len(VALUE):  # progress notifications are small
                 continue
 
-        await asyncio.gather(scene.put(b"events", VALUE), *map(receive_value, watches))
+        await asyncio.gather(harness.put(b"events", VALUE), *map(receive_value, watches))
         assert not any(watch.done() for watch in watches)

@@ -25,7 +25,7 @@ from tests.kit.cluster import (
     loopback,
     running_cluster,
 )
-from tests.kit.store_stub import ending_of, read_changes, start_call, start_watch
+from tests.kit.store_stub import final_status, read_changes, start_call, start_watch
 
 RETRY_POLICY = {
     "maxAttempts": 5,
@@ -117,7 +117,7 @@ async def test_sigterm_reports_not_serving_and_finishes_running_writes(
             node.signal(signal.SIGTERM)
             status = HealthCheckResponse.FromString(await health.read()).status
             assert status == HealthCheckResponse.NOT_SERVING
-            assert await ending_of(watch) == ("UNAVAILABLE", "STOPPING")
+            assert await final_status(watch) == ("UNAVAILABLE", "STOPPING")
             assert await asyncio.to_thread(node.wait) == 0
             await writers.stop()
         assert [error.code().name for error in writers.errors] == ["UNAVAILABLE"] * Writers.COUNT
@@ -145,7 +145,7 @@ async def test_write_that_outlasts_the_shutdown_is_not_reported_as_retryable(
 
             await eventually(is_appended, "the write is in the leader's log")
             leader.signal(signal.SIGTERM)
-            assert await ending_of(write) == ("DEADLINE_EXCEEDED", "UNKNOWN_OUTCOME")
+            assert await final_status(write) == ("DEADLINE_EXCEEDED", "UNKNOWN_OUTCOME")
         assert await asyncio.to_thread(leader.wait) == 0
 
 
@@ -334,7 +334,7 @@ async def test_scans_of_an_unavailable_partition_do_not_delay_other_scans(tmp_pa
             waiting = [start_call(channel, request) for _ in range(2 * PAGES_PER_NODE)]
             for _ in range(2):
                 scan = start_call(channel, api.ScanRequest(prefix=available))
-                assert await ending_of(scan) == ("OK", None)
+                assert await final_status(scan) == ("OK", None)
             assert not any(call.done() for call in waiting)
 
 
@@ -386,7 +386,8 @@ async def cluster_behind(network: Network, directory: Path) -> AsyncIterator[dic
     options = ["--watch-silence-ms-max", "500", "--watch-progress-interval-ms", "100"]
     cluster = Cluster(directory, options=options)
     direct = {
-        node.name: place.address for node, place in zip(cluster.nodes, loopback(3), strict=True)
+        node.name: location.address
+        for node, location in zip(cluster.nodes, loopback(3), strict=True)
     }
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.end)
@@ -425,4 +426,4 @@ async def test_watch_on_a_node_that_is_cut_off_is_relayed_or_ended(tmp_path: Pat
                 or (destination != "n3" and b"KV/Watch" in head)
             )
         )
-        assert await ending_of(watch) == ("UNAVAILABLE", "TOO_STALE")
+        assert await final_status(watch) == ("UNAVAILABLE", "TOO_STALE")

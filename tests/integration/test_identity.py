@@ -15,9 +15,9 @@ from kvorum_cli.main import run
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_server.gateway.user_clients import USERS_MAX
-from tests.kit.cluster import PATIENCE_SECONDS, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
-from tests.kit.store_stub import ending_of, read_changes, start_call
+from tests.kit.store_stub import final_status, read_changes, start_call
 
 
 @pytest.fixture
@@ -29,11 +29,11 @@ async def cluster(tmp_path: Path) -> AsyncIterator[GuardedCluster]:
 def with_certificate(cluster: GuardedCluster, owner: str, **options: Any) -> AsyncClient:
     files = cluster.authority.user(owner)
     tls = TLS(files.ca, files.certificate, files.key)
-    return AsyncClient(cluster.endpoints, tls=tls, timeout=PATIENCE_SECONDS, **options)
+    return AsyncClient(cluster.endpoints, tls=tls, timeout=WAIT_TIMEOUT_SECONDS, **options)
 
 
 async def next_value(watch: Watch) -> bytes:
-    return (await asyncio.wait_for(anext(aiter(watch)), PATIENCE_SECONDS)).value
+    return (await asyncio.wait_for(anext(aiter(watch)), WAIT_TIMEOUT_SECONDS)).value
 
 
 @pytest.mark.parametrize("transport", ["frames", "grpc"])
@@ -161,7 +161,7 @@ async def test_store_serves_more_concurrent_users_than_it_keeps_clients_for(
         await asyncio.gather(*(channel.channel_ready() for channel in channels))
         for _ in range(3):
             calls = [start_call(channel, api.PutRequest(key=b"team/a")) for channel in channels]
-            assert {await ending_of(call) for call in calls} == {("OK", None)}
+            assert {await final_status(call) for call in calls} == {("OK", None)}
 
 
 async def test_store_watch_from_before_auth_ends_with_a_retryable_status(
@@ -177,11 +177,11 @@ async def test_store_watch_from_before_auth_ends_with_a_retryable_status(
 async def test_store_watch_from_before_auth_gets_no_later_changes(cluster: GuardedCluster) -> None:
     async with (
         cluster.certified("root") as root,
-        cluster.certified("nothing") as nothing,
+        cluster.certified("nothing") as unprivileged,
         grpc_channel(cluster, "nothing") as channel,
     ):
         await root.disable_auth()
-        async with nothing.watch("team/a") as framed:
+        async with unprivileged.watch("team/a") as framed:
             watch = await store_watch(channel)
             await root.enable_auth()
             with pytest.raises(PermissionDenied):
@@ -205,8 +205,8 @@ async def test_auth_enable_rejects_lockouts_and_changes_nothing(
         return ["--user", user, "--password-file", str(file)]
 
     async def enable(credentials: list[str], admin: str) -> tuple[int, str]:
-        words = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca, *credentials]
-        code = await asyncio.to_thread(run, [*words, "auth", "enable", "--admin", admin])
+        argv = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca, *credentials]
+        code = await asyncio.to_thread(run, [*argv, "auth", "enable", "--admin", admin])
         return code, capsys.readouterr().err
 
     async with cluster.certified("root") as root:
@@ -242,14 +242,14 @@ async def test_auth_enable_with_a_stopped_member_creates_no_administrator(
         before = await root.accounts()
         cluster.nodes[2].end()
 
-        async def is_noticed() -> bool:
+        async def is_disconnected() -> bool:
             nodes = (await root.cluster_status()).nodes
             return not any(m.connected for one in nodes for m in one.members if m.name == "n3")
 
-        await eventually(is_noticed, "n3 is disconnected")
+        await eventually(is_disconnected, "n3 is disconnected")
         files = cluster.authority.user("boss")
-        words = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca, "--timeout", "20"]
-        words += ["--tls-certificate", files.certificate, "--tls-key", files.key]
-        assert await asyncio.to_thread(run, [*words, "auth", "enable", "--admin", "boss"]) == 5
+        argv = ["--endpoints", cluster.endpoints, "--tls-ca", cluster.ca, "--timeout", "20"]
+        argv += ["--tls-certificate", files.certificate, "--tls-key", files.key]
+        assert await asyncio.to_thread(run, [*argv, "auth", "enable", "--admin", "boss"]) == 5
         assert "n3 cannot be reached" in capsys.readouterr().err
         assert await root.accounts() == before

@@ -9,7 +9,7 @@ from kvorum import Malformed, PermissionDenied
 from kvorum_cli.main import run
 from tests.integration.released import RELEASES, build_release
 from tests.integration.test_identity import with_certificate
-from tests.kit.cluster import PATIENCE_SECONDS, Program, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
 pytestmark = pytest.mark.timeout(300)
@@ -37,7 +37,7 @@ async def test_old_client_keeps_its_watch_when_auth_is_enabled(
         await root.disable_auth()
         own = cluster.authority.user("team")
         files = (own.ca, own.certificate, own.key)
-        code = OLD_WATCHER.format(files=files, timeout=PATIENCE_SECONDS)
+        code = OLD_WATCHER.format(files=files, timeout=WAIT_TIMEOUT_SECONDS)
         with Program(cluster, code, modules=release) as program:
             assert (await program.line()).strip() == "watching"
             await root.enable_auth()
@@ -54,9 +54,9 @@ async def test_new_client_enables_auth_and_logs_in_on_old_nodes(
 
     async def enable(admin: str) -> int:
         own = cluster.authority.user("boss")
-        words = ["--endpoints", cluster.endpoints, "--tls-ca", own.ca, "--tls-key", own.key]
-        words += ["--tls-certificate", own.certificate, "auth", "enable", "--admin", admin]
-        return await asyncio.to_thread(run, words)
+        argv = ["--endpoints", cluster.endpoints, "--tls-ca", own.ca, "--tls-key", own.key]
+        argv += ["--tls-certificate", own.certificate, "auth", "enable", "--admin", admin]
+        return await asyncio.to_thread(run, argv)
 
     try:
         cluster.start()

@@ -85,12 +85,12 @@ async def test_results_of_bulk_calls_accept_str_keys(kv):
 
 async def test_deleting_all_keys_by_accident_warns_before_the_delete(kv):
     await kv.put("a", "1")
-    for accident in ({"prefix": ""}, {"prefix": None}, {"start": ""}):
+    for unbounded_range in ({"prefix": ""}, {"prefix": None}, {"start": ""}):
         with warnings.catch_warnings(action="error"):
             with pytest.raises(UserWarning, match="everything=True"):
-                await kv.delete_range(**accident)
+                await kv.delete_range(**unbounded_range)
             with pytest.raises(UserWarning, match="everything=True"):
-                DeleteRange(**accident)
+                DeleteRange(**unbounded_range)
     with pytest.raises(InvalidRequest, match="not both"):
         await kv.delete_range(prefix="a", everything=True)
     with pytest.raises(InvalidRequest, match="not both"):

@@ -29,7 +29,7 @@ from kvorum._kv.lease_keeper import SHOWN_LEASE_BITS
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum_proto.clock import boot_time
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     eventually,
     running_cluster,
@@ -109,7 +109,7 @@ async def test_revoke_during_backup_returns_after_keys_are_deleted(kv: AsyncClie
         await kv.put("managed", "", lease=managed)
         # On a stalled machine, the lock may expire before the block ends.
         with contextlib.suppress(TransactionAborted):
-            async with global_read_lock(kv._caller, [1], PATIENCE_SECONDS):
+            async with global_read_lock(kv._caller, [1], WAIT_TIMEOUT_SECONDS):
                 reads = asyncio.gather(
                     read_after(kv.revoke_lease(granted), "granted"),
                     read_after(managed.revoke(), "managed"),
@@ -204,16 +204,16 @@ async def test_closing_a_client_revokes_its_leases(cluster: Cluster) -> None:
 
 async def test_client_detects_a_lost_lock_after_suspend(cluster: Cluster) -> None:
     """During a suspend, the event loop's clock stops but the boot-time clock continues."""
-    asleep = 0.0
+    suspended_seconds = 0.0
 
     class Sleeper(AsyncClient):
-        _environment = Environment(clock=lambda: boot_time() + asleep)
+        _environment = Environment(clock=lambda: boot_time() + suspended_seconds)
 
     async with Sleeper(cluster.endpoints) as kv:
         lock = await kv.lock("suspended", ttl=60).__aenter__()
         assert lock.remaining > 50
-        asleep = 61.0
+        suspended_seconds = 61.0
         assert lock.remaining == 0
-        await asyncio.wait_for(lock.lost.wait(), PATIENCE_SECONDS)
+        await asyncio.wait_for(lock.lost.wait(), WAIT_TIMEOUT_SECONDS)
         with pytest.raises(LockLost, match="within its ttl of 60 s"):
             await lock.__aexit__(None, None, None)

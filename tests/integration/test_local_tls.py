@@ -11,7 +11,7 @@ import pytest
 
 from kvorum import TLS, AsyncClient, Client, Transport, Unauthenticated, Unavailable
 from kvorum_cli.certificates import make_ca, make_user
-from tests.kit.cluster import PATIENCE_SECONDS, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
 from tests.kit.shell import KVORUM
 
 
@@ -39,7 +39,7 @@ def in_shell(command: str) -> str:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=4 * PATIENCE_SECONDS,
+        timeout=4 * WAIT_TIMEOUT_SECONDS,
         check=False,
     )
     return done.stdout
@@ -84,7 +84,7 @@ async def test_all_client_operations_work_over_tls(
     local: LocalTls, transport: Transport, tmp_path: Path
 ) -> None:
     async with AsyncClient(
-        local.endpoints, tls=local.tls, transport=transport, timeout=PATIENCE_SECONDS
+        local.endpoints, tls=local.tls, transport=transport, timeout=WAIT_TIMEOUT_SECONDS
     ) as kv:
         async with kv.watch(prefix=f"{transport}/") as changes:
             await kv.put(f"{transport}/a", "1")
@@ -124,7 +124,7 @@ def test_blocking_client_reads_tls_environment_variables(
         strict=True,
     ):
         monkeypatch.setenv(f"KVORUM_TLS_{name}", str(path))
-    with Client(local.endpoints, timeout=PATIENCE_SECONDS) as kv:
+    with Client(local.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         kv.put("blocking", "yes")
         assert kv.get("blocking") is not None
     with (

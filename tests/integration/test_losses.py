@@ -16,7 +16,7 @@ import pytest
 from kvorum import AsyncClient, InvalidRequest, LeaseLost, LockLost, WrongLoop
 from kvorum._io.environment import Environment
 from kvorum_proto.clock import boot_time
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
 TTL = 30.0
 
@@ -56,7 +56,7 @@ def sleeper(cluster: Cluster, clock: Clock) -> AsyncClient:
     class Sleeper(AsyncClient):
         _environment = Environment(clock=clock)
 
-    return Sleeper(cluster.endpoints, timeout=PATIENCE_SECONDS)
+    return Sleeper(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS)
 
 
 @pytest.fixture
@@ -115,7 +115,7 @@ async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
 ) -> None:
     """Two nested functions use the same lock, each through its own object."""
 
-    async with cluster.client() as elsewhere:
+    async with cluster.client() as other_client:
         outer, inner = (kv.lock("shared", ttl=TTL, reentrant=True) for _ in range(2))
         lost, taken, notified = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
@@ -137,7 +137,7 @@ async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
                 taken.set()
                 await notified.wait()
                 assert inner.held
-                assert not await elsewhere.lock("shared").try_acquire()
+                assert not await other_client.lock("shared").try_acquire()
 
         loss, fine = await asyncio.gather(lose(), take(), return_exceptions=True)
         assert isinstance(loss, LockLost)
@@ -174,7 +174,7 @@ def test_a_loss_from_an_earlier_loop_does_not_stop_the_renewals(
 ) -> None:
     asyncio.run(sleeper.lock("old", ttl=TTL).acquire())
 
-    async def be_renewed() -> None:
+    async def wait_for_renewal() -> None:
         async with sleeper, sleeper.lock("new", ttl=3 * TTL) as lock:
             clock.block()
 
@@ -183,7 +183,7 @@ def test_a_loss_from_an_earlier_loop_does_not_stop_the_renewals(
 
             await eventually(is_renewed, "the new lock is renewed")
 
-    asyncio.run(be_renewed())
+    asyncio.run(wait_for_renewal())
 
 
 async def test_releasing_a_lock_on_another_loop_is_rejected(kv: AsyncClient) -> None:

@@ -13,11 +13,11 @@ from kvorum import Membership
 from tests.integration.history import History
 from tests.integration.test_faults import load
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
     UNREACHABLE,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     loopback,
     run_program,
@@ -30,12 +30,12 @@ pytestmark = pytest.mark.timeout(180)
 
 
 @dataclass(frozen=True)
-class Answer:
+class CommandResult:
     """The result of a CLI command."""
 
     code: int
     output: str
-    notes: str
+    error_output: str
 
 
 async def started(cluster: Cluster, *arguments: str) -> asyncio.subprocess.Process:
@@ -53,11 +53,11 @@ async def started(cluster: Cluster, *arguments: str) -> asyncio.subprocess.Proce
     )
 
 
-async def kvorum(cluster: Cluster, *arguments: str) -> Answer:
+async def kvorum(cluster: Cluster, *arguments: str) -> CommandResult:
     """Run ``kvorum`` to completion."""
-    words = ("--endpoints", cluster.endpoints, "--timeout", "30", *arguments)
-    ended = await asyncio.to_thread(run_program, KVORUM, *words)
-    return Answer(ended.returncode, ended.stdout, ended.stderr)
+    argv = ("--endpoints", cluster.endpoints, "--timeout", "30", *arguments)
+    ended = await asyncio.to_thread(run_program, KVORUM, *argv)
+    return CommandResult(ended.returncode, ended.stdout, ended.stderr)
 
 
 async def done(cluster: Cluster, *arguments: str) -> str:
@@ -76,7 +76,7 @@ async def identities(cluster: Cluster) -> dict[str, int]:
     return {member.name: member.identity for member in (await membership(cluster)).members}
 
 
-async def a_follower(cluster: Cluster) -> NodeProcess:
+async def any_follower(cluster: Cluster) -> NodeProcess:
     """Return a node that leads no group."""
     leaders = [await cluster.leader(group) for group in (0, 1)]
     return next(node for node in cluster.nodes if node not in leaders)
@@ -94,44 +94,44 @@ async def settled(cluster: Cluster, *expected: str) -> None:
 
 
 async def newcomer(
-    cluster: Cluster, directory: Path, name: str, place: Place, command: str
+    cluster: Cluster, directory: Path, name: str, location: Location, command: str
 ) -> NodeProcess:
     """Start a node with the `command` that the CLI printed for it."""
-    words = command.split()
-    members = words[words.index("--join") + 1]
-    printed = f"kvorum-server --name {name} --listen {place.address} --join {members}"
+    argv = command.split()
+    members = argv[argv.index("--join") + 1]
+    printed = f"kvorum-server --name {name} --listen {location.address} --join {members}"
     assert command == printed
-    node = NodeProcess(name, place, directory, ["--join", members])
+    node = NodeProcess(name, location, directory, ["--join", members])
     cluster.nodes.append(node)
     node.start()
     return node
 
 
-async def add(cluster: Cluster, directory: Path, name: str, *more: str) -> NodeProcess:
-    (place,) = loopback(1)
-    arguments = ["member", "add", name, place.address, *more, "--output", "json"]
+async def add(cluster: Cluster, directory: Path, name: str, *options: str) -> NodeProcess:
+    (location,) = loopback(1)
+    arguments = ["member", "add", name, location.address, *options, "--output", "json"]
     answer = json.loads(await done(cluster, *arguments))
-    return await newcomer(cluster, directory, name, place, answer["start"])
+    return await newcomer(cluster, directory, name, location, answer["start"])
 
 
 async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> None:
     """Run ``member replace --wait``, and start the new node while the command waits."""
-    (place,) = loopback(1)
-    process = await started(cluster, "member", "replace", old, name, place.address, "--wait")
+    (location,) = loopback(1)
+    process = await started(cluster, "member", "replace", old, name, location.address, "--wait")
     assert process.stdout is not None
     first, second = await process.stdout.readline(), await process.stdout.readline()
     assert first.decode() == f"{name} may join; start it with an empty --data directory:\n"
-    await newcomer(cluster, directory, name, place, second.decode().strip())
-    output, notes = await process.communicate()
+    await newcomer(cluster, directory, name, location, second.decode().strip())
+    output, error_output = await process.communicate()
     assert output.decode() == f"{name} has replaced {old}\n"
-    assert f"waiting for {name} to be started" in notes.decode()
+    assert f"waiting for {name} to be started" in error_output.decode()
 
 
 def node_of(cluster: Cluster, name: str) -> NodeProcess:
     return next(node for node in cluster.nodes if node.name == name)
 
 
-async def gone(cluster: Cluster, name: str) -> None:
+async def wait_for_removal(cluster: Cluster, name: str) -> None:
     """Wait for a removed node to exit, and drop it from `cluster`."""
     node = node_of(cluster, name)
     assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
@@ -155,16 +155,16 @@ async def test_replacing_every_node_under_load_is_linearizable(
 
         leader = await cluster.leader()
         await done(cluster, "member", "remove", leader.name)
-        await gone(cluster, leader.name)
+        await wait_for_removal(cluster, leader.name)
         rest = [node.name for node in cluster.nodes if node.name.startswith("n")]
         await settled(cluster, "m0", "m1", *rest)
 
         for number, old in enumerate(rest, 2):
             await replace(cluster, tmp_path, old, f"m{number}")
-            await gone(cluster, old)
+            await wait_for_removal(cluster, old)
         await settled(cluster, "m0", "m1", "m2", "m3")
         await done(cluster, "member", "remove", "m0")
-        await gone(cluster, "m0")
+        await wait_for_removal(cluster, "m0")
         await settled(cluster, "m1", "m2", "m3")
         assert await idle.get("nothing") is None, "an idle client learns of m1"
     history.check()
@@ -184,12 +184,12 @@ async def test_watch_only_client_follows_the_cluster_to_new_nodes(
         first.start()
         async with cluster.client() as kv:
             await kv.put("k", "before")
-        assert (await watch.next(timeout=PATIENCE_SECONDS)).value == b"before"
+        assert (await watch.next(timeout=WAIT_TIMEOUT_SECONDS)).value == b"before"
         await replace(cluster, tmp_path, first.name, "m1")
-        await gone(cluster, first.name)
+        await wait_for_removal(cluster, first.name)
         async with cluster.client() as kv:
             await kv.put("k", "after")
-        assert (await watch.next(timeout=PATIENCE_SECONDS)).value == b"after"
+        assert (await watch.next(timeout=WAIT_TIMEOUT_SECONDS)).value == b"after"
 
 
 async def test_member_commands_report_state_and_reject_invalid_changes(
@@ -203,10 +203,10 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
 
         wrong = await kvorum(cluster, "member", "remove", "nn2")
         assert (wrong.code, wrong.output) == (5, "")
-        assert "no member is named 'nn2'; did you mean 'n2'" in wrong.notes
+        assert "no member is named 'nn2'; did you mean 'n2'" in wrong.error_output
         taken = await kvorum(cluster, "member", "add", "n1", UNREACHABLE)
         assert taken.code == 5
-        assert "n1 is a member already" in taken.notes
+        assert "n1 is a member already" in taken.error_output
         bad = await kvorum(cluster, "member", "add", "n4", "nowhere")
         assert bad.code == 2
 
@@ -217,8 +217,8 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
         found = await membership(cluster)
         assert all("m4" in group.voters for group in found.groups)
 
-        led = await done(cluster, "member", "transfer", "m4")
-        assert led.endswith("m4 leads groups 0, 1\n")
+        transfer_output = await done(cluster, "member", "transfer", "m4")
+        assert transfer_output.endswith("m4 leads groups 0, 1\n")
         assert await cluster.leader(1) is learner
 
         await done(cluster, "member", "add", "m5", UNREACHABLE)
@@ -232,14 +232,14 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
         # Two of four nodes are not a quorum, so the removal cannot complete.
         dead = await kvorum(cluster, "member", "remove", "n1", "--timeout", "1")
         assert dead.code in (4, 6)
-        assert len(dead.notes.splitlines()) == 1
+        assert len(dead.error_output.splitlines()) == 1
 
 
 async def test_removal_that_would_lose_quorum_is_rejected_with_a_reason(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
-        victim = await a_follower(cluster)
+        victim = await any_follower(cluster)
         victim.kill()
         others = [node for node in cluster.nodes if node is not victim]
 
@@ -254,7 +254,7 @@ async def test_removal_that_would_lose_quorum_is_rejected_with_a_reason(
             await eventually(is_missed, "the other nodes know of the removal")
         answer = await kvorum(cluster, "member", "remove", others[0].name, "--no-wait")
         assert answer.code == 5
-        assert f"{victim.name} is not connected" in answer.notes
+        assert f"{victim.name} is not connected" in answer.error_output
         assert sorted(await identities(cluster)) == ["n1", "n2", "n3"]
 
 
@@ -262,7 +262,7 @@ async def test_node_with_a_lost_disk_rejoins_under_the_same_name(tmp_path: Path)
     async with running_cluster(tmp_path) as cluster:
         async with cluster.client() as kv:
             await kv.put("k", "kept")
-        lost = await a_follower(cluster)
+        lost = await any_follower(cluster)
         before = await identities(cluster)
         lost.kill()
         output = await done(cluster, "member", "replace", lost.name)
@@ -272,8 +272,8 @@ async def test_node_with_a_lost_disk_rejoins_under_the_same_name(tmp_path: Path)
         cluster.nodes.remove(lost)
         directory = tmp_path / "fresh"
         directory.mkdir()
-        place = Place(lost.address)
-        await newcomer(cluster, directory, lost.name, place, output.splitlines()[1].strip())
+        location = Location(lost.address)
+        await newcomer(cluster, directory, lost.name, location, output.splitlines()[1].strip())
         await settled(cluster, "n1", "n2", "n3")
         after = await identities(cluster)
         changed = {name for name in before if before[name] != after[name]}
@@ -282,9 +282,9 @@ async def test_node_with_a_lost_disk_rejoins_under_the_same_name(tmp_path: Path)
 
 async def test_removed_node_exits_when_restarted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        node = await a_follower(cluster)
+        node = await any_follower(cluster)
         await done(cluster, "member", "remove", node.name)
-        await gone(cluster, node.name)
+        await wait_for_removal(cluster, node.name)
         rest = sorted(await identities(cluster))
         notices = node.log.count("removed from the cluster")
         node.start()

@@ -24,8 +24,8 @@ from kvorum_cli.mirror.store import Entry, Rejected, Revisions, Store
 from kvorum_cli.mirror.writer import Writer
 from kvorum_proto import etcd_pb2 as etcd
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
     UNREACHABLE,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     reusable_cluster,
     running_cluster,
@@ -52,7 +52,7 @@ def second(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def side_of(endpoints: str, scheme: str = "") -> Side:
-    return Side("source", scheme, tuple(endpoints.split(",")), PATIENCE_SECONDS)
+    return Side("source", scheme, tuple(endpoints.split(",")), WAIT_TIMEOUT_SECONDS)
 
 
 @asynccontextmanager
@@ -126,7 +126,7 @@ async def test_watch_position_passes_unrelated_writes(tmp_path: Path) -> None:
             async with aclosing(store.watch(b"a/", await store.revisions(b"a/"))) as watch:
                 await anext(watch)
                 revision = (await kv.put("unrelated", "1")).revision
-                async with asyncio.timeout(PATIENCE_SECONDS):
+                async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
                     while (changes := await anext(watch)).position != {1: revision}:
                         assert not changes.entries
         finally:
@@ -185,12 +185,12 @@ async def test_writes_of_a_replaced_mirror_are_not_foreign(stores: list[Store]) 
 async def test_copy_keeps_a_key_that_was_written_after_the_check(stores: list[Store]) -> None:
     destination = stores[1]
 
-    class Overtaken(Markers):
+    class RacingMarkers(Markers):
         async def claim(self, revisions: Revisions) -> None:
             await destination.put(Entry(b"foreign", b""))
             await super().claim(revisions)
 
-    markers = Overtaken(destination, ALL, 1)
+    markers = RacingMarkers(destination, ALL, 1)
     mirror = Mirror(*stores, ALL, markers, Progress(), Display(as_json=True))
     with pytest.raises(ForeignWrite):
         await Session(mirror, StalledTasks()).copy(overwrite=False)

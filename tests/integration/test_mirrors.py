@@ -53,12 +53,12 @@ async def test_mirror_reloads_after_compaction(kv: AsyncClient, client: RecipeCl
         assert await anext(states) == {}
         gone = await contend(client.leases, prefix, ttl_ms=9000)
         await gone.leave()
-        there = await contend(client.leases, prefix, ttl_ms=9000)
-        await kv.compact(there.token)
-        assert await anext(states) == {there.key: b""}
+        remaining = await contend(client.leases, prefix, ttl_ms=9000)
+        await kv.compact(remaining.token)
+        assert await anext(states) == {remaining.key: b""}
     assert not await until_deleted(client, gone.key, gone.key, gone.token)
-    await there.leave()
-    assert there.is_held is False
+    await remaining.leave()
+    assert remaining.is_held is False
 
 
 def test_wait_timeout_raises_the_given_error_with_the_duration() -> None:

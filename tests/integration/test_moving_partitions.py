@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.test_members import add, done, gone, kvorum
+from tests.integration.test_members import add, done, kvorum, wait_for_removal
 from tests.kit.cluster import Cluster, eventually, running_cluster
 
 pytestmark = pytest.mark.timeout(180)
@@ -21,20 +21,20 @@ OPTIONS = ("--partitions", str(PARTITIONS), "--preferred-leader-wait-ms", "200")
 @contextlib.asynccontextmanager
 async def counting(cluster: Cluster, counts: Counter[str]) -> AsyncIterator[None]:
     """Increment keys in all partitions, one at a time, until the block ends."""
-    over = asyncio.Event()
+    stop = asyncio.Event()
 
-    async def add_up() -> None:
+    async def increment_counters() -> None:
         async with cluster.client() as kv:
-            while not over.is_set():
+            while not stop.is_set():
                 key = f"count/{sum(counts.values()) % 40}"
                 await kv.increment(key)
                 counts[key] += 1
 
-    task = asyncio.create_task(add_up())
+    task = asyncio.create_task(increment_counters())
     try:
         yield
     finally:
-        over.set()
+        stop.set()
         await task
 
 
@@ -44,7 +44,7 @@ async def held(cluster: Cluster) -> dict[str, int]:
     return {one["name"]: one["partitions"] for one in listed["members"]}
 
 
-async def led(cluster: Cluster) -> list[int]:
+async def leader_counts(cluster: Cluster) -> list[int]:
     """Return the number of partitions that each node leads."""
     statuses = [await cluster.status(node) for node in cluster.nodes]
     return [
@@ -60,7 +60,7 @@ async def test_partitions_rebalance_without_losing_writes(tmp_path: Path) -> Non
         async with counting(cluster, counts):
             refused = await kvorum(cluster, "member", "drain", "n1")
             assert refused.code == 5
-            assert "only 2 nodes could hold them without n1" in refused.notes
+            assert "only 2 nodes could hold them without n1" in refused.error_output
 
             await add(cluster, tmp_path, "n4")
 
@@ -69,17 +69,17 @@ async def test_partitions_rebalance_without_losing_writes(tmp_path: Path) -> Non
 
             await eventually(is_even, "the replicas are spread evenly over four nodes")
 
-            async def is_led_evenly() -> bool:
-                return await led(cluster) == [2, 2, 2, 2]
+            async def are_leaders_balanced() -> bool:
+                return await leader_counts(cluster) == [2, 2, 2, 2]
 
-            await eventually(is_led_evenly, "four nodes lead")
+            await eventually(are_leaders_balanced, "four nodes lead")
 
             assert (await done(cluster, "member", "drain", "n2")).endswith("no partition\n")
             assert await held(cluster) == {"n1": 8, "n2": 0, "n3": 8, "n4": 8}
             await done(cluster, "member", "drain", "n2", "--undo")
             await eventually(is_even, "n2 has its share again")
             await done(cluster, "member", "remove", "n1")
-            await gone(cluster, "n1")
+            await wait_for_removal(cluster, "n1")
             assert await held(cluster) == {"n2": 8, "n3": 8, "n4": 8}
         async with cluster.client() as kv:
             found = {key: int((await kv.get(key)).value) for key in counts}  # type: ignore[union-attr]

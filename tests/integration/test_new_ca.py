@@ -6,7 +6,7 @@ from pathlib import Path
 
 from kvorum import TLS, AsyncClient, KvorumError
 from kvorum_cli.certificates import make_ca, make_node, make_user
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 
 
 def install(source: Path, target: Path) -> None:
@@ -17,10 +17,14 @@ def install(source: Path, target: Path) -> None:
     fresh.replace(target)
 
 
-def options(place: Path) -> list[str]:
-    """Return the TLS options for a node whose files are in `place`."""
+def options(node_directory: Path) -> list[str]:
+    """Return the TLS options for a node whose files are in `node_directory`."""
     files = {"ca": "ca.pem", "certificate": "own.pem", "key": "own.key"}
-    return [word for name, file in files.items() for word in (f"--tls-{name}", str(place / file))]
+    return [
+        word
+        for name, file in files.items()
+        for word in (f"--tls-{name}", str(node_directory / file))
+    ]
 
 
 async def can_query(address: str, tls: TLS) -> bool:
@@ -32,10 +36,10 @@ async def can_query(address: str, tls: TLS) -> bool:
             return False
 
 
-async def wait_until_all_respond(cluster: Cluster, tls: TLS, what: str) -> None:
+async def wait_until_all_respond(cluster: Cluster, tls: TLS, description: str) -> None:
     """Wait until every node and a client with `tls` accept each other's certificates."""
     for node in cluster.nodes:
-        await eventually(partial(can_query, node.address, tls), f"{node.name} {what}")
+        await eventually(partial(can_query, node.address, tls), f"{node.name} {description}")
 
 
 async def all_are_connected(kv: AsyncClient) -> bool:
@@ -46,7 +50,7 @@ async def all_are_connected(kv: AsyncClient) -> bool:
 
 async def last_step(cluster: Cluster, tls: TLS) -> bytes | None:
     """Wait until all nodes are connected, and return the value of the key ``step``."""
-    async with AsyncClient(cluster.endpoints, tls=tls, timeout=PATIENCE_SECONDS) as kv:
+    async with AsyncClient(cluster.endpoints, tls=tls, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         await eventually(partial(all_are_connected, kv), "all nodes are connected")
         item = await kv.get("step")
         return None if item is None else item.value
@@ -64,16 +68,16 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
     before = TLS(both, old / "ann.pem", old / "ann.key")
     after = TLS(both, new / "ann.pem", new / "ann.key")
     only_new = TLS(new / "ca.pem", new / "ann.pem", new / "ann.key")
-    places = {node: tmp_path / f"of-{node.name}" for node in cluster.nodes}
+    node_directories = {node: tmp_path / f"of-{node.name}" for node in cluster.nodes}
 
     def certify(directory: Path) -> None:
-        for node, place in places.items():
+        for node, node_directory in node_directories.items():
             for end in ("key", "pem"):
-                install(directory / f"{node.name}.{end}", place / f"own.{end}")
+                install(directory / f"{node.name}.{end}", node_directory / f"own.{end}")
 
     def trust(authorities: Path) -> None:
-        for place in places.values():
-            install(authorities, place / "ca.pem")
+        for node_directory in node_directories.values():
+            install(authorities, node_directory / "ca.pem")
 
     async def is_forgotten() -> bool:
         return not any([await can_query(node.address, before) for node in cluster.nodes])
@@ -81,9 +85,9 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
     trust(old / "ca.pem")
     certify(old)
     try:
-        for node, place in places.items():
-            node.start(*options(place))
-        async with AsyncClient(cluster.endpoints, tls=before, timeout=PATIENCE_SECONDS) as kv:
+        for node, node_directory in node_directories.items():
+            node.start(*options(node_directory))
+        async with AsyncClient(cluster.endpoints, tls=before, timeout=WAIT_TIMEOUT_SECONDS) as kv:
             await kv.put("step", "all know the old CA")
             assert not await can_query(cluster.nodes[0].address, after)
             trust(both)
@@ -94,7 +98,7 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
             await eventually(is_forgotten, "no node trusts the old CA")
             await kv.put("step", "done")
         cluster.nodes[0].kill()
-        cluster.nodes[0].start(*options(places[cluster.nodes[0]]))
+        cluster.nodes[0].start(*options(node_directories[cluster.nodes[0]]))
         assert await last_step(cluster, only_new) == b"done"
     finally:
         cluster.end()

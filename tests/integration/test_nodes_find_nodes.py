@@ -13,8 +13,8 @@ from kvorum_server.multigroup.membership import REPORT_TICKS
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.kit.cluster import (
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     free_ports,
     loopback,
@@ -23,27 +23,27 @@ from tests.kit.cluster import (
 
 def known(nodes: Sequence[NodeProcess]) -> ZoneView:
     """Return a DNS zone that lists `nodes`."""
-    places = [(node.name, *node.address.split(":")) for node in nodes]
-    return ZoneView(tuple(KnownNode(name, host, int(port)) for name, host, port in places))
+    records = [(node.name, *node.address.split(":")) for node in nodes]
+    return ZoneView(tuple(KnownNode(name, host, int(port)) for name, host, port in records))
 
 
 def discovering(directory: Path, names: Sequence[str], server: str) -> list[NodeProcess]:
     """Return nodes that discover each other through the DNS server at `server`."""
     arguments = ["--discovery-srv", f"srv://{server}/_kvorum._tcp.kvorum.test"]
     return [
-        NodeProcess(name, place, directory, arguments)
-        for name, place in zip(names, loopback(len(names)), strict=True)
+        NodeProcess(name, location, directory, arguments)
+        for name, location in zip(names, loopback(len(names)), strict=True)
     ]
 
 
-async def says(node: NodeProcess, words: str) -> None:
-    """Wait until the log of `node` contains `words`."""
+async def wait_for_log_line(node: NodeProcess, text: str) -> None:
+    """Wait until the log of `node` contains `text`."""
 
     async def is_logged() -> bool:
         assert node.running, node.log
-        return words in node.log
+        return text in node.log
 
-    await eventually(is_logged, f"{node.name} logs {words!r}")
+    await eventually(is_logged, f"{node.name} logs {text!r}")
 
 
 async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> None:
@@ -55,9 +55,9 @@ async def test_cluster_bootstraps_once_dns_lists_all_nodes(tmp_path: Path) -> No
     server = NameServer(Config(dns_listen=server_address), lambda: seen[0])
     try:
         cluster.start()
-        await says(cluster.nodes[0], "no DNS server responds")
+        await wait_for_log_line(cluster.nodes[0], "no DNS server responds")
         await server.start()
-        await says(cluster.nodes[0], "returned n1, n2; none of them belongs")
+        await wait_for_log_line(cluster.nodes[0], "returned n1, n2; none of them belongs")
         seen[0] = known(cluster.nodes)
         await cluster.ready()
         server.close()
@@ -76,15 +76,17 @@ async def test_node_that_never_started_can_be_replaced_in_dns(tmp_path: Path) ->
     (port,) = free_ports(1)
     server_address = f"127.0.0.1:{port}"
     cluster = Cluster(tmp_path)
-    first, second, never, third = discovering(tmp_path, ("n1", "n2", "n3", "n4"), server_address)
+    first, second, never_started, third = discovering(
+        tmp_path, ("n1", "n2", "n3", "n4"), server_address
+    )
     cluster.nodes = [first, second]
-    seen = [known([first, second, never])]
+    seen = [known([first, second, never_started])]
     server = NameServer(Config(dns_listen=server_address), lambda: seen[0])
     try:
         await server.start()
         cluster.start()
-        await says(first, "serving")
-        await says(second, "serving")
+        await wait_for_log_line(first, "serving")
+        await wait_for_log_line(second, "serving")
         seen[0] = known([first, second, third])
         cluster.nodes.append(third)
         third.start()
@@ -102,7 +104,7 @@ async def test_a_node_that_waits_for_dns_can_be_stopped(tmp_path: Path) -> None:
 
     node.start()
     try:
-        await says(node, "waiting for DNS")
+        await wait_for_log_line(node, "waiting for DNS")
         node.signal(signal.SIGTERM)
         assert await asyncio.to_thread(node.wait) == 0
     finally:
@@ -127,7 +129,7 @@ async def test_discovery_joins_a_running_cluster(tmp_path: Path) -> None:
                 return known.settled and not known.expected and names == ["n1", "n2", "n3", "n4"]
 
             newcomer.start()
-            await says(newcomer, "waiting to be let in")
+            await wait_for_log_line(newcomer, "waiting to be let in")
             await client.add_member("n4", newcomer.address)
             await eventually(has_joined, "n4 is a member")
             newcomer.kill()
@@ -146,7 +148,7 @@ async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: P
     cluster = Cluster(tmp_path)
     reached = cluster.initial.replace("127.0.0.1", "localhost")
     cluster.nodes = [
-        NodeProcess(node.name, Place(node.address), tmp_path, ["--initial-cluster", reached])
+        NodeProcess(node.name, Location(node.address), tmp_path, ["--initial-cluster", reached])
         for node in cluster.nodes
     ]
     try:
@@ -160,17 +162,17 @@ async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: P
 
             assert (await address()).startswith("localhost:")
 
-            async def has_described_itself() -> bool:
+            async def has_reported_levels() -> bool:
                 return all(one.supported_level == FEATURE_LEVEL for one in await client.members())
 
             # A node repeats its first report, with its address, until the catalog has it.
-            await eventually(has_described_itself, "the catalog records the supported levels")
+            await eventually(has_reported_levels, "the catalog records the supported levels")
             index = await cluster.applied(await cluster.leader(CATALOG_GROUP), CATALOG_GROUP)
 
-            async def has_seen_it() -> bool:
+            async def has_applied() -> bool:
                 return await cluster.applied(second, CATALOG_GROUP) >= index
 
-            await eventually(has_seen_it, "n2 has applied the catalog's entries")
+            await eventually(has_applied, "n2 has applied the catalog's entries")
             await client.move_member("n2", second.address)
             # The move persists although the node's reports still carry its startup options.
             await asyncio.sleep(3 * REPORT_TICKS * Config().tick_ms / 1000)

@@ -20,10 +20,10 @@ from kvorum_server.initial_cluster import split_address
 from kvorum_server.transport.open_files import raise_open_file_limit
 from tests.integration.test_flood import open_files
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     loopback,
 )
@@ -48,16 +48,18 @@ def held() -> Iterator[contextlib.ExitStack]:
         yield stack
 
 
-def limited(count: int, option: str) -> list[Place]:
+def limited(count: int, option: str) -> list[Location]:
     """Return places for nodes that start after ``ulimit`` has run with `option`."""
     launcher = ("sh", "-c", f'ulimit {option} {LIMIT}; exec "$@"', "sh")
-    return [Place(place.address, launcher) for place in loopback(count)]
+    return [Location(location.address, launcher) for location in loopback(count)]
 
 
 def connect(held: contextlib.ExitStack, address: str, request: bytes, count: int) -> None:
     """Open `count` connections. On each, send `request` and wait until the node responds to it."""
     for _ in range(count):
-        one = held.enter_context(socket.create_connection(split_address(address), PATIENCE_SECONDS))
+        one = held.enter_context(
+            socket.create_connection(split_address(address), WAIT_TIMEOUT_SECONDS)
+        )
         one.sendall(request)
         # The first line of the native protocol is acknowledged before the request is accepted.
         for size in (len(ANSWER), 1) if request else ():
@@ -70,10 +72,10 @@ def connect_grpc(held: contextlib.ExitStack, address: str, count: int) -> None:
     for _ in range(count):
         store, etcd = (held.enter_context(grpc.insecure_channel(address, options)) for _ in "ab")
         store.unary_unary("/kvorum.v1.Store/Get")(
-            store_pb2.GetRequest(key=b"ready").SerializeToString(), timeout=PATIENCE_SECONDS
+            store_pb2.GetRequest(key=b"ready").SerializeToString(), timeout=WAIT_TIMEOUT_SECONDS
         )
         request = etcd_pb2.RangeRequest(key=b"ready", serializable=True)
-        EtcdStub(etcd).Range(request, timeout=PATIENCE_SECONDS)
+        EtcdStub(etcd).Range(request, timeout=WAIT_TIMEOUT_SECONDS)
 
 
 async def rejected(address: str) -> dict[str, float]:
@@ -94,7 +96,7 @@ async def wait_for_warning(node: NodeProcess, limit: str) -> None:
 async def test_soft_limit_does_not_limit_clients(
     tmp_path: Path, held: contextlib.ExitStack
 ) -> None:
-    cluster = Cluster(tmp_path, 1, places=limited(1, "-Sn"))
+    cluster = Cluster(tmp_path, 1, locations=limited(1, "-Sn"))
     (node,) = cluster.nodes
     held.callback(cluster.end)
     cluster.start()
@@ -124,9 +126,9 @@ async def test_full_node_with_low_hard_limit_serves_peers_probes_and_storage(
     tmp_path: Path, held: contextlib.ExitStack
 ) -> None:
     options = ["--segment-bytes=64KiB", "--checkpoint-bytes=64KiB"]
-    cluster = Cluster(tmp_path, 2, places=limited(2, "-n"), options=options)
+    cluster = Cluster(tmp_path, 2, locations=limited(2, "-n"), options=options)
     held.callback(cluster.end)
-    ports = {node: [place.address for place in loopback(2)] for node in cluster.nodes}
+    ports = {node: [location.address for location in loopback(2)] for node in cluster.nodes}
     for node, (probes, dns) in ports.items():
         node.start("--http-listen", probes, "--dns-listen", dns)
     await cluster.ready()
@@ -143,7 +145,7 @@ async def test_full_node_with_low_hard_limit_serves_peers_probes_and_storage(
     connect(held, full.address, SESSION, 10)
     peer.start()
     files_before = {path.name for path in full.data.rglob("*")}
-    async with AsyncClient(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
+    async with AsyncClient(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         for number in range(4):
             await kv.put(f"large/{number}", os.urandom(100_000))
 

@@ -32,14 +32,14 @@ def test_cli_watch_resumes_where_its_command_failed(kvorum: Shell) -> None:
         kvorum("put", key, "x")
     until = f'test "$KVORUM_EVENT_KEY" != {keys[5]}'
 
-    def fail(place: str) -> tuple[str, str]:
-        watch = ("watch", "--prefix", "resumed/", "--from", place, "--exec", until)
-        what, hint = kvorum(*watch, code=1).split(" --from ")
-        return what, hint[1 : hint.index("}") + 1]
+    def fail(position: str) -> tuple[str, str]:
+        watch = ("watch", "--prefix", "resumed/", "--from", position, "--exec", until)
+        reason, hint = kvorum(*watch, code=1).split(" --from ")
+        return reason, hint[1 : hint.index("}") + 1]
 
-    message, place = fail("1")
-    assert len(json.loads(place)) == PARTITIONS
-    assert fail(place)[0] == message
+    message, position = fail("1")
+    assert len(json.loads(position)) == PARTITIONS
+    assert fail(position)[0] == message
 
 
 async def test_ranges_are_merged_from_all_partitions(kv: AsyncClient) -> None:

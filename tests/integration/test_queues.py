@@ -243,13 +243,13 @@ async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: Asy
 async def test_context_object_cannot_be_entered_concurrently(kv: AsyncClient) -> None:
     await kv.queue("one").put_many(["a", "b"])
     job, lease = kv.queue("one").take(), kv.lease()
-    for taking in (job, lease, kv.party("one").join(), kv.view()):
+    for context in (job, lease, kv.party("one").join(), kv.view()):
         entered = await asyncio.gather(
-            taking.__aenter__(), taking.__aenter__(), return_exceptions=True
+            context.__aenter__(), context.__aenter__(), return_exceptions=True
         )
-        assert entered[0] is taking
+        assert entered[0] is context
         assert isinstance(entered[1], InvalidRequest)
-        await taking.__aexit__(None, None, None)
+        await context.__aexit__(None, None, None)
     assert await kv.queue("one").size() == 1
     async with job, lease:
         assert job.value == b"b"

@@ -23,10 +23,10 @@ from kvorum_server.storage.segment import FORMAT as LOG_FORMAT
 from kvorum_server.storage.segment import PREFIX_BYTES, encode_prefix
 from kvorum_server.storage.wal import WriteAheadLog
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
+    Location,
     NodeProcess,
-    Place,
     eventually,
     free_ports,
     run_program,
@@ -73,10 +73,10 @@ async def test_conflicting_limits_are_adjusted_and_logged(tmp_path: Path) -> Non
 
 
 async def test_options_too_large_for_their_fields_are_clamped(tmp_path: Path) -> None:
-    most = "9" * 18
+    huge = "9" * 18
     options = (
-        *("--weight", most, "--session-window", most, "--session-idle-ms", f"{most}h"),
-        *("--block-cache-bytes", f"{most}GiB"),
+        *("--weight", huge, "--session-window", huge, "--session-idle-ms", f"{huge}h"),
+        *("--block-cache-bytes", f"{huge}GiB"),
     )
     async with (
         running_cluster(tmp_path, 1, options=options) as cluster,
@@ -124,8 +124,15 @@ def test_invalid_options_fail_with_a_reason(
 def test_failed_bootstrap_prints_one_line(tmp_path: Path) -> None:
     """The first tick is already due, and the disk is closed before the event loop stops."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    place = ("--data", str(tmp_path), "--listen", address, "--initial-cluster", f"n1={address}")
-    ended = run_program(SERVER, *place, "--partitions", str(2**32))
+    node_options = (
+        "--data",
+        str(tmp_path),
+        "--listen",
+        address,
+        "--initial-cluster",
+        f"n1={address}",
+    )
+    ended = run_program(SERVER, *node_options, "--partitions", str(2**32))
     assert "partitions is 4294967296" in error_line(ended.stderr)
 
 
@@ -149,7 +156,7 @@ def test_port_in_use_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def kept(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+def template_cluster(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """Return a stopped single-node cluster whose log has several segments."""
     cluster = Cluster(
         tmp_path_factory.mktemp("kept"),
@@ -160,7 +167,7 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     (node,) = cluster.nodes
     try:
         cluster.start()
-        with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as client:
+        with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as client:
             for number in range(40):
                 client.put(f"key {number}", b"v" * 1000)
         began = time.monotonic()
@@ -173,14 +180,14 @@ def kept(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
 
 
 @pytest.fixture
-def node(kept: Cluster, tmp_path: Path) -> Iterator[NodeProcess]:
-    """Yield a node, not yet started, with a copy of the data directory of `kept`."""
-    (original,) = kept.nodes
+def node(template_cluster: Cluster, tmp_path: Path) -> Iterator[NodeProcess]:
+    """Yield a node, not yet started, with a copy of the data directory of `template_cluster`."""
+    (original,) = template_cluster.nodes
     copy = NodeProcess(
         "n1",
-        Place(original.address),
+        Location(original.address),
         tmp_path,
-        ["--initial-cluster", kept.initial, "--segment-bytes", str(SEGMENT_BYTES)],
+        ["--initial-cluster", template_cluster.initial, "--segment-bytes", str(SEGMENT_BYTES)],
     )
     shutil.copytree(original.data, copy.data)
     yield copy
@@ -197,7 +204,7 @@ def written(node: NodeProcess) -> list[Path]:
 
 
 def value_at(node: NodeProcess, key: str) -> bytes | None:
-    with Client(node.address, timeout=PATIENCE_SECONDS) as client:
+    with Client(node.address, timeout=WAIT_TIMEOUT_SECONDS) as client:
         item = client.get(key)
         return None if item is None else item.value
 
@@ -215,17 +222,24 @@ def test_changed_consensus_protocol_is_rejected(node: NodeProcess) -> None:
     assert line in startup_error(node)
 
 
-def test_data_directory_of_another_node_is_rejected(node: NodeProcess, kept: Cluster) -> None:
+def test_data_directory_of_another_node_is_rejected(
+    node: NodeProcess, template_cluster: Cluster
+) -> None:
     node.name = "n2"
-    node.start("--initial-cluster", f"{kept.initial},n2=127.0.0.1:1")
+    node.start("--initial-cluster", f"{template_cluster.initial},n2=127.0.0.1:1")
     assert "disagrees with the data in" in startup_error(node)
 
 
-def test_data_directory_in_use_is_rejected(node: NodeProcess, kept: Cluster) -> None:
+def test_data_directory_in_use_is_rejected(node: NodeProcess, template_cluster: Cluster) -> None:
     node.start()
     assert value_at(node, "key 0") == b"v" * 1000
     line = refused(
-        "--data", str(node.data), "--listen", "127.0.0.1:1", "--initial-cluster", kept.initial
+        "--data",
+        str(node.data),
+        "--listen",
+        "127.0.0.1:1",
+        "--initial-cluster",
+        template_cluster.initial,
     )
     assert "is in use by another kvorum-server; stop it" in line
     assert value_at(node, "key 39") == b"v" * 1000
@@ -302,7 +316,7 @@ def test_deleted_state_is_reported(node: NodeProcess) -> None:
 
 async def test_full_disk_rejects_puts_but_allows_reads_and_deletes(node: NodeProcess) -> None:
     node.start("--disk-reserve-bytes", str(10**17))
-    async with AsyncClient(node.address, timeout=PATIENCE_SECONDS) as client:
+    async with AsyncClient(node.address, timeout=WAIT_TIMEOUT_SECONDS) as client:
 
         async def is_full() -> bool:
             try:
@@ -331,13 +345,13 @@ async def test_node_exits_when_initial_clusters_differ(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     texts = {"n1": f"n1={first},n2={second}", "n2": f"n2={second},n1={first}"}
     nodes = [
-        NodeProcess(name, Place(address), tmp_path, ["--initial-cluster", texts[name]])
+        NodeProcess(name, Location(address), tmp_path, ["--initial-cluster", texts[name]])
         for name, address in (("n1", first), ("n2", second))
     ]
     try:
         for node in nodes:
             node.start()
-        stopped = await one_stops(nodes)
+        stopped = await wait_for_first_exit(nodes)
         assert "were started with different --initial-cluster values; use the" in startup_error(
             stopped
         )
@@ -355,7 +369,7 @@ async def test_node_exits_when_identities_are_duplicated(tmp_path: Path) -> None
         first.kill()
         shutil.copytree(first.data, second.data)
         cluster.start()
-        stopped = await one_stops(cluster.nodes)
+        stopped = await wait_for_first_exit(cluster.nodes)
         line = startup_error(stopped)
         assert "have the same identity: one data directory is a copy of the other" in line
         assert "an empty --data directory" in line
@@ -363,7 +377,7 @@ async def test_node_exits_when_identities_are_duplicated(tmp_path: Path) -> None
         cluster.end()
 
 
-async def one_stops(nodes: list[NodeProcess]) -> NodeProcess:
+async def wait_for_first_exit(nodes: list[NodeProcess]) -> NodeProcess:
     async def any_stopped() -> bool:
         return not all(node.running for node in nodes)
 

@@ -73,28 +73,28 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
     path = python_path(modules).split(os.pathsep)
     installed = next(iter(metadata.distributions(name="kvorum", path=path)))
 
-    async def is_back() -> bool:
+    async def has_rejoined() -> bool:
         status = await cluster.status(node)
         if status is None:
             return False
         assert status.version == installed.version
         return all(group.leader and group.lag < 1000 for group in status.groups)
 
-    await eventually(is_back, f"{node.name} is back")
+    await eventually(has_rejoined, f"{node.name} has rejoined")
 
 
 async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
     """Make `node` the leader of the catalog, whose leadership does not move back automatically."""
     async with cluster.client() as kv:
 
-        async def leads() -> bool:
+        async def is_leader() -> bool:
             status = await cluster.status(node)
             if status is None or status.groups[0].role != "leader":
                 await kv.transfer_leadership(0, node.name)
                 return False
             return True
 
-        await eventually(leads, f"{node.name} leads")
+        await eventually(is_leader, f"{node.name} leads")
         await kv.membership()
 
 

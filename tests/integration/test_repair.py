@@ -11,7 +11,7 @@ import pytest
 
 from kvorum import AsyncClient, KvorumError
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -31,7 +31,7 @@ def tool(*arguments: str) -> subprocess.CompletedProcess[str]:
     return run_program(SERVER, *arguments)
 
 
-async def holds_everything(client: AsyncClient) -> bool:
+async def has_all_keys(client: AsyncClient) -> bool:
     items = await client.get_many([f"key {number}" for number in range(WRITES)])
     return all(item is not None for item in items.values())
 
@@ -42,10 +42,10 @@ async def fill(cluster: Cluster) -> None:
     leader = await cluster.leader()
     last = await cluster.applied(leader)
 
-    async def all_there() -> bool:
+    async def all_have_applied() -> bool:
         return all([await cluster.applied(node) >= last for node in cluster.nodes])
 
-    await eventually(all_there, "every node has applied everything")
+    await eventually(all_have_applied, "every node has applied everything")
 
 
 async def in_log(node: NodeProcess, pattern: str) -> None:
@@ -57,9 +57,9 @@ async def in_log(node: NodeProcess, pattern: str) -> None:
 
 def joining(name: str, directory: Path, members: Iterable[NodeProcess]) -> NodeProcess:
     """Return a new node that is configured to join `members`."""
-    (place,) = loopback(1)
+    (location,) = loopback(1)
     addresses = ",".join(node.address for node in members)
-    return NodeProcess(name, place, directory, ["--join", addresses])
+    return NodeProcess(name, location, directory, ["--join", addresses])
 
 
 async def test_survivor_recovers_from_a_lost_majority_and_adds_members(
@@ -92,15 +92,15 @@ async def test_survivor_recovers_from_a_lost_majority_and_adds_members(
 
 
 async def serves_alone(survivor: NodeProcess) -> None:
-    async with AsyncClient(survivor.address, timeout=PATIENCE_SECONDS) as client:
-        assert await holds_everything(client)
+    async with AsyncClient(survivor.address, timeout=WAIT_TIMEOUT_SECONDS) as client:
+        assert await has_all_keys(client)
         await client.put("after", "the recovery")
         members = await client.members()
         assert [member.name for member in members] == ["n3"]
 
 
 async def grows(survivor: NodeProcess, newcomer: NodeProcess) -> None:
-    async with AsyncClient(survivor.address, timeout=PATIENCE_SECONDS) as client:
+    async with AsyncClient(survivor.address, timeout=WAIT_TIMEOUT_SECONDS) as client:
         await client.add_member(newcomer.name, newcomer.address)
     newcomer.start()
 
@@ -116,7 +116,7 @@ async def grows(survivor: NodeProcess, newcomer: NodeProcess) -> None:
 
 
 async def identity_of_cluster(node: NodeProcess) -> str:
-    async with AsyncClient(node.address, timeout=PATIENCE_SECONDS) as client:
+    async with AsyncClient(node.address, timeout=WAIT_TIMEOUT_SECONDS) as client:
         return (await client.status(node.address)).cluster_id.hex()
 
 
@@ -128,7 +128,7 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
         before = await cluster.status(victim)
         assert before is not None
         victim.kill()
-        damage(victim)
+        corrupt(victim)
         victim.start()
 
         async def logs_replacement_steps() -> bool:
@@ -146,15 +146,15 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
         async with cluster.client() as client:
             await client.replace_member("n1")
 
-        async def is_back() -> bool:
+        async def has_rejoined() -> bool:
             return await cluster.applied(victim) >= WRITES // 100
 
-        await eventually(is_back, "the node serves a replica again")
+        await eventually(has_rejoined, "the node serves a replica again")
         after = await cluster.status(victim)
         assert after is not None
         assert after.identity != before.identity
         async with cluster.client() as client:
-            assert await holds_everything(client)
+            assert await has_all_keys(client)
         assert "Traceback" not in victim.log
 
 
@@ -163,7 +163,7 @@ async def test_three_corrupt_nodes_do_not_bootstrap_an_empty_cluster(tmp_path: P
         await fill(cluster)
         for node in cluster.nodes:
             node.kill()
-            damage(node)
+            corrupt(node)
         cluster.start()
         for node in cluster.nodes:
 
@@ -176,7 +176,7 @@ async def test_three_corrupt_nodes_do_not_bootstrap_an_empty_cluster(tmp_path: P
                 await client.put("empty", "cluster")
 
 
-def damage(node: NodeProcess) -> None:
+def corrupt(node: NodeProcess) -> None:
     """Flip a bit in the first record of the log, on which all later records depend."""
     path = sorted((node.data / "log").glob("*.wal"))[0]
     content = bytearray(path.read_bytes())

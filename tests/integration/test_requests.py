@@ -13,7 +13,7 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, Inquiry, Proposal, Replies, ServerFrame
 from kvorum_server.config import Config
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, running_cluster
 
 if TYPE_CHECKING:
     Call: TypeAlias = grpc.aio.StreamStreamCall[bytes, bytes]
@@ -22,13 +22,13 @@ EXECUTE = "/kvorum.v1.KV/Execute"
 SESSION = "/kvorum.v1.KV/Session"
 
 
-def frame(*submissions: wire.Submission, **greeting: object) -> bytes:
+def frame(*submissions: wire.Submission, **hello_fields: object) -> bytes:
     commands = wire.CommandBatch(submissions=submissions).SerializeToString()
-    return raw_frame(commands, len(submissions), **greeting)
+    return raw_frame(commands, len(submissions), **hello_fields)
 
 
-def raw_frame(commands: bytes, count: int = 1, **greeting: object) -> bytes:
-    hello = ClientHello(**{"wire_version": 1, **greeting})  # type: ignore[arg-type]
+def raw_frame(commands: bytes, count: int = 1, **hello_fields: object) -> bytes:
+    hello = ClientHello(**{"wire_version": 1, **hello_fields})  # type: ignore[arg-type]
     proposal = Proposal(group=1, ids=range(1, count + 1), commands=commands)
     return ClientFrame(hello=hello, proposals=[proposal]).SerializeToString()
 
@@ -43,11 +43,11 @@ async def test_node_serves_valid_requests_and_rejects_invalid_ones(tmp_path: Pat
     async with running_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         async with grpc.aio.insecure_channel(node.address) as channel:
-            await what_was_written_is_read(channel)
+            await check_write_and_read(channel)
             await limits_are_typed(channel)
             await malformed_commands_are_typed(channel)
             await assert_invalid_calls_are_rejected(channel)
-            await a_bad_frame_ends_its_own_stream(channel)
+            await check_bad_frame_ends_only_its_stream(channel)
             await health_and_reflection_answer(channel)
         await cluster.ready()
         assert "Traceback" not in node.log
@@ -55,11 +55,11 @@ async def test_node_serves_valid_requests_and_rejects_invalid_ones(tmp_path: Pat
 
 async def execute(channel: grpc.aio.Channel, request: bytes) -> list[wire.Result]:
     call = channel.unary_unary(EXECUTE, None, None)
-    answer = ServerFrame.FromString(await call(request, timeout=PATIENCE_SECONDS))
+    answer = ServerFrame.FromString(await call(request, timeout=WAIT_TIMEOUT_SECONDS))
     return [result for replies in answer.replies for result in replies.results]
 
 
-async def what_was_written_is_read(channel: grpc.aio.Channel) -> None:
+async def check_write_and_read(channel: grpc.aio.Channel) -> None:
     (written,) = await execute(channel, frame(put(b"greeting", b"hello")))
     inquiry = Inquiry(group=1, ids=[2], queries=[wire.Query(get=wire.Get(key=b"greeting"))])
     get = ClientFrame(hello=ClientHello(wire_version=1), inquiries=[inquiry])
@@ -108,7 +108,7 @@ async def assert_invalid_calls_are_rejected(channel: grpc.aio.Channel) -> None:
         assert refused_call.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def a_bad_frame_ends_its_own_stream(channel: grpc.aio.Channel) -> None:
+async def check_bad_frame_ends_only_its_stream(channel: grpc.aio.Channel) -> None:
     good = channel.stream_stream(SESSION, None, None)(None)
     bad = channel.stream_stream(SESSION, None, None)(None)
     for call in (good, bad):
@@ -147,9 +147,9 @@ async def health_and_reflection_answer(channel: grpc.aio.Channel) -> None:
         await eventually(is_serving, "the node reports that it is ready")
     reflection = reflection_pb2_grpc.ServerReflectionStub(channel)
 
-    async def question() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:
+    async def reflection_requests() -> AsyncIterator[reflection_pb2.ServerReflectionRequest]:
         yield reflection_pb2.ServerReflectionRequest(list_services="")
 
-    async for response in reflection.ServerReflectionInfo(question()):
+    async for response in reflection.ServerReflectionInfo(reflection_requests()):
         names = {service.name for service in response.list_services_response.service}
         assert {"kvorum.v1.KV", "kvorum.v1.Cluster"} <= names

@@ -215,13 +215,13 @@ class Operator:
             with contextlib.suppress(Unavailable):  # the leader changed meanwhile
                 await self.kv.transfer_leadership(group, node.name)
 
-        async def leads() -> bool:
+        async def is_leader() -> bool:
             found = await self.groups(node)
             missing = [group for group in groups if found[group].role != "leader"]
             await asyncio.gather(*map(transfer, missing))
             return not missing
 
-        await eventually(leads, f"{node.name} leads")
+        await eventually(is_leader, f"{node.name} leads")
 
     async def stop(self, node: NodeProcess) -> None:
         version = (await self.kv.status(node.address)).version
@@ -250,14 +250,16 @@ class Operator:
         """Start `node` once the other nodes have compacted the entries that it lacks."""
         others = [other for other in self.cluster.nodes if other is not node]
         await self.lead(others[0])
-        ends = {group: one.log_last for group, one in (await self.groups(others[0])).items()}
+        last_indexes = {
+            group: one.log_last for group, one in (await self.groups(others[0])).items()
+        }
         # An election adds an entry to the idle catalog. Either node may be its leader by now.
         for other in others:
             await self.lead(other, [CATALOG])
 
         async def is_compacted() -> bool:
             found = [one for other in others for one in (await self.groups(other)).values()]
-            return all(one.log_first > ends[one.group] + 1 for one in found)
+            return all(one.log_first > last_indexes[one.group] + 1 for one in found)
 
         await eventually(is_compacted, "the logs are compacted")
         offset = len(node.log)

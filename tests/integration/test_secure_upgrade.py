@@ -13,7 +13,7 @@ from kvorum_proto.wire import stream
 from tests.integration.history import History, working
 from tests.integration.released import RELEASES, build_release, raise_level
 from tests.integration.test_certificate_access import client_with, expect_status_error, serial_of
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, Program, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
 pytestmark = pytest.mark.timeout(300)
@@ -46,11 +46,11 @@ async def upgrade(cluster: GuardedCluster, node: NodeProcess) -> None:
     node.modules = None
     cluster.start()
 
-    async def is_back() -> bool:
+    async def has_rejoined() -> bool:
         status = await cluster.status(node)
         return status is not None and all(one.leader and one.lag < 100 for one in status.groups)
 
-    await eventually(is_back, f"{node.name} is back")
+    await eventually(has_rejoined, f"{node.name} has rejoined")
 
 
 async def expect_progress(root: AsyncClient, history: History, clients: int) -> None:
@@ -68,7 +68,9 @@ async def expect_progress(root: AsyncClient, history: History, clients: int) -> 
 
 async def check_credentials(cluster: GuardedCluster, certificate: TlsFiles, token: str) -> None:
     """Check that new connections of `team` have exactly its permissions, by each credential."""
-    by_token = AsyncClient(cluster.endpoints, tls=cluster.ca, token=token, timeout=PATIENCE_SECONDS)
+    by_token = AsyncClient(
+        cluster.endpoints, tls=cluster.ca, token=token, timeout=WAIT_TIMEOUT_SECONDS
+    )
     by_certificate = client_with(certificate, cluster.endpoints)
     for client in (cluster.client_of("team"), by_certificate, by_token):
         async with client:
@@ -88,7 +90,7 @@ async def test_upgrade_from_0_2_0_with_users_fails_no_call_and_keeps_credentials
     cluster, history = GuardedCluster(tmp_path, options=["--partitions", "3"]), History()
     for node in cluster.nodes:
         node.modules = release
-    code = OLD_CLIENT.format(ca=cluster.ca, password=PASSWORD, timeout=PATIENCE_SECONDS)
+    code = OLD_CLIENT.format(ca=cluster.ca, password=PASSWORD, timeout=WAIT_TIMEOUT_SECONDS)
     try:
         cluster.start()
         async with cluster.certified("root") as root:
@@ -102,7 +104,10 @@ async def test_upgrade_from_0_2_0_with_users_fails_no_call_and_keeps_credentials
             certificate = cluster.authority.user("team")
             tokens = {user: await token_of(cluster, user) for user in ("root", "team")}
             by_token = AsyncClient(
-                cluster.endpoints, tls=cluster.ca, token=tokens["root"], timeout=PATIENCE_SECONDS
+                cluster.endpoints,
+                tls=cluster.ca,
+                token=tokens["root"],
+                timeout=WAIT_TIMEOUT_SECONDS,
             )
             clients = [cluster.client_of("root"), cluster.certified("root"), by_token]
             with Program(cluster, code, modules=release):

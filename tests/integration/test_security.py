@@ -89,8 +89,8 @@ def expected(taken: object, user: str) -> str:
         return ""
     if not user:
         return "UNAUTHENTICATED"
-    may = taken is None or user in (taken, "root") or (taken, user) in IMPLIED
-    return "" if may else "PERMISSION_DENIED"
+    is_allowed = taken is None or user in (taken, "root") or (taken, user) in IMPLIED
+    return "" if is_allowed else "PERMISSION_DENIED"
 
 
 IMPLIED = {("status", "members"), ("status", "backup")}
@@ -107,8 +107,8 @@ async def test_each_method_enforces_its_permission(
     opened = await dial(address, method, tls=guarded.tls, token=tokens[user])  # type: ignore[operator]
     try:
         await opened.write(REQUESTS[method].SerializeToString())
-        answer = await opened.read()
-        status = "" if answer is not None else "nothing was answered"
+        response = await opened.read()
+        status = "" if response is not None else "nothing was answered"
     except StreamBroken as broken:
         status = broken.status
     finally:
@@ -166,8 +166,8 @@ def fetch(
     request = urllib.request.Request(url, data=data, headers=named)
     context = guarded.tls.client()
     try:
-        with urllib.request.urlopen(request, context=context) as answer:
-            return answer.status, answer.read().decode(), answer.headers.get("Set-Cookie", "")
+        with urllib.request.urlopen(request, context=context) as response:
+            return response.status, response.read().decode(), response.headers.get("Set-Cookie", "")
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode(), ""
 
@@ -330,6 +330,6 @@ def test_documented_grpcurl_login_works_through_reflection(guarded: GuardedClust
         assert health(b"", timeout=10), "the health check needs no credentials"
         for request, service, method in commands:
             payload = request.replace("dan", "root").replace("...", PASSWORD)
-            (answer,) = call_by_reflection(channel, service, method, payload, metadata)
-            metadata = (("authorization", f"Bearer {answer.get('token')}"),)
-    assert "revision" in answer
+            (response,) = call_by_reflection(channel, service, method, payload, metadata)
+            metadata = (("authorization", f"Bearer {response.get('token')}"),)
+    assert "revision" in response

@@ -86,21 +86,21 @@ async def test_crashed_reader_blocks_writers_until_its_ttl_expires(
 async def test_semaphore_limits_holders_and_is_fair(cluster: Cluster) -> None:
     clients = [cluster.client() for _ in range(4)]
     inside = 0
-    most = 0
+    holders_max = 0
     tokens: list[int] = []
 
     async def call(client: AsyncClient) -> None:
-        nonlocal inside, most
+        nonlocal inside, holders_max
         async with client.semaphore("calls", permits=3).permit() as permit:
             inside += 1
-            most = max(most, inside)
+            holders_max = max(holders_max, inside)
             tokens.append(permit.token)
             await client.get("anything")
             inside -= 1
 
     await asyncio.gather(*(call(client) for client in clients * 15))
-    assert most == 3
-    late = [place - sorted(tokens).index(token) for place, token in enumerate(tokens)]
+    assert holders_max == 3
+    late = [position - sorted(tokens).index(token) for position, token in enumerate(tokens)]
     assert max(late) < 3, "only concurrent holders may enter out of order"
     assert await clients[0].leases() == (), "no leases may remain"
     for client in clients:

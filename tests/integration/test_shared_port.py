@@ -17,7 +17,7 @@ from tests.integration.grpc_clients import Grpcurl
 from tests.integration.http2_proxy import traefik
 from tests.kit.cluster import eventually, loopback
 from tests.kit.guarded import PASSWORD, GuardedCluster
-from tests.kit.store_stub import ending_of, read_changes, start_call
+from tests.kit.store_stub import final_status, read_changes, start_call
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ async def test_grpc_and_http_pass_through_traefik(guarded: GuardedCluster, tmp_p
         await eventually(is_forwarding, "Traefik forwards requests")
         async with grpc.aio.insecure_channel(front) as channel:
             put = api.PutRequest(key=b"team/k", value=b"x" * 1_000_000)
-            assert (await ending_of(start_call(channel, put))) == ("UNAUTHENTICATED",) * 2
+            assert (await final_status(start_call(channel, put))) == ("UNAUTHENTICATED",) * 2
             login = LoginRequest(user="team", password=PASSWORD).SerializeToString()
             response = await channel.unary_unary("/kvorum.v1.Auth/Login")(login)
             metadata = [("authorization", f"Bearer {LoginResponse.FromString(response).token}")]
@@ -53,9 +53,9 @@ async def test_grpc_and_http_pass_through_traefik(guarded: GuardedCluster, tmp_p
             await start_call(channel, put, metadata=metadata)
             assert [change.item.value for change in await read_changes(watch, 1)] == [put.value]
             scan = start_call(channel, api.ScanRequest(prefix=b"team/"), metadata=metadata)
-            assert await ending_of(scan) == ("OK", None)
+            assert await final_status(scan) == ("OK", None)
             denied = start_call(channel, api.GetRequest(key=b"other"), metadata=metadata)
-            assert await ending_of(denied) == ("PERMISSION_DENIED",) * 2
+            assert await final_status(denied) == ("PERMISSION_DENIED",) * 2
 
 
 def test_grpcurl_is_identified_by_its_certificate(guarded: GuardedCluster) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from kvorum import AsyncClient, Unavailable
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -50,7 +50,7 @@ async def fill(cluster: Cluster) -> None:
 
 
 async def has_everything(endpoints: str) -> bool:
-    async with AsyncClient(endpoints, timeout=PATIENCE_SECONDS) as kv:
+    async with AsyncClient(endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         return await kv.count(prefix="key ") == 200
 
 
@@ -70,8 +70,8 @@ def last_log_line(node: NodeProcess) -> str:
 
 def moved(cluster: Cluster) -> str:
     """Give every node a new address, and return the matching ``--initial-cluster`` value."""
-    for node, place in zip(cluster.nodes, loopback(len(cluster.nodes)), strict=True):
-        node.address = place.address
+    for node, location in zip(cluster.nodes, loopback(len(cluster.nodes)), strict=True):
+        node.address = location.address
     return ",".join(f"{node.name}={node.address}" for node in cluster.nodes)
 
 
@@ -115,13 +115,13 @@ async def test_log_older_than_the_state_is_quarantined(cluster: Cluster) -> None
         other.start()
 
     endpoints = [other.address for other in others]
-    async with AsyncClient(endpoints, timeout=PATIENCE_SECONDS) as kv:
+    async with AsyncClient(endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         await kv.replace_member(node.name)
 
-        async def is_back() -> bool:
+        async def has_rejoined() -> bool:
             return (await kv.membership()).settled and "peer connected" in node.log
 
-        await eventually(is_back, "the node is a member again")
+        await eventually(has_rejoined, "the node is a member again")
     assert "quarantined" in node.log
     assert "but its state has entry" in node.log
 
@@ -133,11 +133,11 @@ async def test_node_exits_when_its_directory_is_deleted(tmp_path: Path) -> None:
         assert "was deleted, moved or mounted over while the node ran" in last_log_line(node)
 
 
-@pytest.mark.parametrize("way", ["initial-cluster", "join"])
-async def test_cluster_restarts_after_all_addresses_change(cluster: Cluster, way: str) -> None:
+@pytest.mark.parametrize("method", ["initial-cluster", "join"])
+async def test_cluster_restarts_after_all_addresses_change(cluster: Cluster, method: str) -> None:
     text = moved(cluster)
     for node in cluster.nodes:
-        node.start(f"--{way}", text if way == "initial-cluster" else cluster.endpoints)
+        node.start(f"--{method}", text if method == "initial-cluster" else cluster.endpoints)
     assert await has_everything(cluster.endpoints)
 
     async with cluster.client() as kv:
@@ -151,7 +151,7 @@ async def test_cluster_restarts_after_all_addresses_change(cluster: Cluster, way
 
 async def test_a_cluster_that_moved_can_move_back(cluster: Cluster) -> None:
     """Simulates a rolled-back migration, with the matching ``--initial-cluster`` each time."""
-    homes = [node.address for node in cluster.nodes]
+    original_addresses = [node.address for node in cluster.nodes]
     first_text = ",".join(f"{node.name}={node.address}" for node in cluster.nodes)
     text = moved(cluster)
     for node in cluster.nodes:
@@ -165,8 +165,8 @@ async def test_a_cluster_that_moved_can_move_back(cluster: Cluster) -> None:
 
         await eventually(are_corrected, "the cluster knows its addresses")
     stop(cluster)
-    for node, home in zip(cluster.nodes, homes, strict=True):
-        node.address = home
+    for node, original_address in zip(cluster.nodes, original_addresses, strict=True):
+        node.address = original_address
         node.start("--initial-cluster", first_text)
     assert await has_everything(cluster.endpoints)
 
@@ -183,7 +183,7 @@ async def test_two_nodes_that_exchange_their_addresses_find_each_other(cluster: 
 async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster: Cluster) -> None:
     """A copied unit file can cause this, and clients would then contact the wrong node."""
     first, second, _ = cluster.nodes
-    homes = {node.name: node.address for node in cluster.nodes}
+    original_addresses = {node.name: node.address for node in cluster.nodes}
     for node in cluster.nodes:
         node.start(*(["--advertise", first.address] if node is second else []))
 
@@ -192,7 +192,7 @@ async def test_address_of_a_live_member_cannot_be_advertised_by_another(cluster:
 
     await eventually(is_logged, "the node logs the problem")
     async with cluster.client() as kv:
-        assert {member.name: member.address for member in await kv.members()} == homes
+        assert {member.name: member.address for member in await kv.members()} == original_addresses
 
 
 @pytest.mark.slow
@@ -201,7 +201,7 @@ async def test_the_address_of_a_dead_member_can_be_taken(cluster: Cluster) -> No
     dead, successor, third = cluster.nodes
     successor.start("--advertise", dead.address)
     third.start()
-    async with AsyncClient(third.address, timeout=PATIENCE_SECONDS) as kv:
+    async with AsyncClient(third.address, timeout=WAIT_TIMEOUT_SECONDS) as kv:
 
         async def is_taken() -> bool:
             return (successor.name, dead.address) in {
@@ -217,9 +217,9 @@ async def test_a_member_that_listens_elsewhere_is_found_again(cluster: Cluster) 
         if node is not cluster.nodes[-1]:
             node.start()
     last = cluster.nodes[-1]
-    (place,) = loopback(1)
-    last.address = place.address
-    last.start("--advertise", place.address)
+    (location,) = loopback(1)
+    last.address = location.address
+    last.start("--advertise", location.address)
 
     async with cluster.client() as kv:
 

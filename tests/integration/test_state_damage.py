@@ -31,7 +31,7 @@ async def alarms(cluster: Cluster, node: NodeProcess) -> tuple[str, ...]:
     return () if status is None else status.alarms
 
 
-async def cuts_its_logs(cluster: Cluster, node: NodeProcess) -> bool:
+async def has_compacted_logs(cluster: Cluster, node: NodeProcess) -> bool:
     """Write more data, and return whether `node` has compacted the log of every group.
 
     A checkpoint covers all groups, but only writes trigger one. If the catalog elects its leader
@@ -69,12 +69,12 @@ def lose_a_table(node: NodeProcess) -> None:
 
 
 @pytest.mark.parametrize(
-    "damage", [delete_the_state, flip_bits_in_all_tables, lose_a_table], ids=lambda f: f.__name__
+    "corrupt", [delete_the_state, flip_bits_in_all_tables, lose_a_table], ids=lambda f: f.__name__
 )
 async def test_a_node_gets_a_new_state_under_its_old_identity(
-    damage: Callable[[NodeProcess], None], tmp_path: Path
+    corrupt: Callable[[NodeProcess], None], tmp_path: Path
 ) -> None:
-    async def is_whole(cluster: Cluster, node: NodeProcess) -> bool:
+    async def has_recovered(cluster: Cluster, node: NodeProcess) -> bool:
         if not node.running:
             # The node found the corruption, recorded it and exited. Restart it like a supervisor.
             assert node.wait() == 1
@@ -92,15 +92,17 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
     async with running_cluster(tmp_path, options=OPTIONS) as cluster:
         leader = await cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
-        await eventually(lambda: cuts_its_logs(cluster, victim), "the node's logs are compacted")
+        await eventually(
+            lambda: has_compacted_logs(cluster, victim), "the node's logs are compacted"
+        )
         before = await cluster.status(victim)
         assert before is not None
         assert tables(victim)
         victim.kill()
-        damage(victim)
+        corrupt(victim)
         await fill(cluster, "meanwhile")
         victim.start()
-        await eventually(lambda: is_whole(cluster, victim), "the node's state is rebuilt")
+        await eventually(lambda: has_recovered(cluster, victim), "the node's state is rebuilt")
         after = await cluster.status(victim)
         assert after is not None
         assert after.identity == before.identity

@@ -21,7 +21,7 @@ from kvorum_proto import store_pb2 as api
 from tests.integration.grpc_clients import need_grpcurl
 from tests.integration.node_js import run_script
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     NodeProcess,
     eventually,
@@ -57,20 +57,26 @@ class Caller:
     async def __aexit__(self, *error: object) -> None:
         await self.channel.close(None)
 
-    async def ask(
-        self, request: Message, answer: type[M], timeout: float | None = PATIENCE_SECONDS
+    async def unary(
+        self, request: Message, response_type: type[M], timeout: float | None = WAIT_TIMEOUT_SECONDS
     ) -> M:
         """Make a unary call. The method name is derived from the request type."""
         method = type(request).__name__.removesuffix("Request")
-        call = self.channel.unary_unary(f"/kvorum.v1.Store/{method}", None, answer.FromString)
+        call = self.channel.unary_unary(
+            f"/kvorum.v1.Store/{method}", None, response_type.FromString
+        )
         found = await call(request.SerializeToString(), timeout=timeout, wait_for_ready=True)
-        assert isinstance(found, answer)
+        assert isinstance(found, response_type)
         return found
 
-    def stream(self, request: Message, answer: type[M]) -> "grpc.aio.UnaryStreamCall[Any, M]":
+    def stream(
+        self, request: Message, response_type: type[M]
+    ) -> "grpc.aio.UnaryStreamCall[Any, M]":
         """Make a server-streaming call."""
         method = type(request).__name__.removesuffix("Request")
-        call = self.channel.unary_stream(f"/kvorum.v1.Store/{method}", None, answer.FromString)
+        call = self.channel.unary_stream(
+            f"/kvorum.v1.Store/{method}", None, response_type.FromString
+        )
         return call(request.SerializeToString())
 
 
@@ -129,16 +135,16 @@ async def test_every_node_accepts_every_call(cluster: Cluster) -> None:
     for number, node in enumerate(cluster.nodes, 1):
         async with Caller(node) as caller:
             key = b"{store}/%d" % number
-            written = await caller.ask(api.PutRequest(key=key, value=b"1"), wire.PutResult)
-            found = await caller.ask(api.GetRequest(key=key), wire.GetResult)
+            written = await caller.unary(api.PutRequest(key=key, value=b"1"), wire.PutResult)
+            found = await caller.unary(api.GetRequest(key=key), wire.GetResult)
             assert (found.item.value, found.item.mod_revision) == (b"1", written.revision)
-            added = await caller.ask(api.IncrementRequest(key=key, by=4), wire.IncrementResult)
+            added = await caller.unary(api.IncrementRequest(key=key, by=4), wire.IncrementResult)
             assert added.value == 5
             swap = api.CompareAndSetRequest(key=key, value=b"6", expected_value=b"4")
-            refused = await caller.ask(swap, api.CompareAndSetResult)
+            refused = await caller.unary(swap, api.CompareAndSetResult)
             assert (refused.succeeded, refused.current.value) == (False, b"5")
             swap.expected_revision = refused.current.mod_revision
-            assert (await caller.ask(swap, api.CompareAndSetResult)).succeeded
+            assert (await caller.unary(swap, api.CompareAndSetResult)).succeeded
             scan = caller.stream(api.ScanRequest(prefix=b"{store}/", keys_only=True), api.Items)
             keys = [item.key async for message in scan for item in message.items]
             assert keys == [b"{store}/%d" % one for one in range(1, number + 1)]
@@ -147,24 +153,24 @@ async def test_every_node_accepts_every_call(cluster: Cluster) -> None:
         success=[wire.Operation(delete=wire.Delete(key=b"{store}/%d" % one)) for one in (1, 2)],
     )
     async with Caller(cluster.nodes[0]) as caller:
-        assert (await caller.ask(txn, wire.TxnResult)).succeeded
-        gone = await caller.ask(api.DeleteRequest(key=b"{store}/1"), wire.DeleteResult)
-        assert not gone.deleted
+        assert (await caller.unary(txn, wire.TxnResult)).succeeded
+        deleted = await caller.unary(api.DeleteRequest(key=b"{store}/1"), wire.DeleteResult)
+        assert not deleted.deleted
 
 
 async def test_a_lease_is_granted_kept_and_revoked(cluster: Cluster) -> None:
     async with Caller(cluster.nodes[1]) as caller:
         grant = api.LeaseGrantRequest(ttl_ms=60_000)
-        lease = (await caller.ask(grant, wire.LeaseGrantResult)).lease
-        await caller.ask(api.PutRequest(key=b"mine", lease=lease), wire.PutResult)
-        alive = await caller.ask(api.LeaseKeepAliveRequest(lease=lease), api.LeaseKeepAliveReply)
+        lease = (await caller.unary(grant, wire.LeaseGrantResult)).lease
+        await caller.unary(api.PutRequest(key=b"mine", lease=lease), wire.PutResult)
+        alive = await caller.unary(api.LeaseKeepAliveRequest(lease=lease), api.LeaseKeepAliveReply)
         assert alive.ttl_ms == 60_000
-        info = await caller.ask(api.LeaseInfoRequest(lease=lease), wire.LeaseInfo)
+        info = await caller.unary(api.LeaseInfoRequest(lease=lease), wire.LeaseInfo)
         assert (info.keys, info.ttl_ms) == (1, 60_000)
-        ended = await caller.ask(api.LeaseRevokeRequest(lease=lease), api.LeaseRevokeReply)
+        ended = await caller.unary(api.LeaseRevokeRequest(lease=lease), api.LeaseRevokeReply)
         assert ended.deleted == 1
         with pytest.raises(grpc.aio.AioRpcError) as refused:
-            await caller.ask(api.LeaseInfoRequest(lease=lease), wire.LeaseInfo)
+            await caller.unary(api.LeaseInfoRequest(lease=lease), wire.LeaseInfo)
         assert refused.value.code() is grpc.StatusCode.NOT_FOUND
 
 
@@ -172,7 +178,7 @@ async def test_large_scan_is_split_below_the_grpc_message_limit(cluster: Cluster
     async with Caller(cluster.nodes[0]) as caller:
         for number in range(6):
             large = api.PutRequest(key=b"large/%d" % number, value=b"v" * 1_000_000)
-            await caller.ask(large, wire.PutResult)
+            await caller.unary(large, wire.PutResult)
         found = caller.stream(api.ScanRequest(), api.Items)
         sizes = [message.ByteSize() async for message in found]
         assert sum(sizes) > 6_000_000
@@ -183,11 +189,11 @@ async def test_large_scan_is_split_below_the_grpc_message_limit(cluster: Cluster
 async def test_burst_of_calls_is_served_or_rejected_as_busy(cluster: Cluster) -> None:
     """gRPC queues only a limited number of unserved calls and silently cancels the rest."""
     async with Caller(cluster.nodes[0]) as caller:
-        asked = [caller.ask(api.GetRequest(key=b"k"), wire.GetResult, 100) for _ in range(4000)]
-        answers = await asyncio.gather(*asked, return_exceptions=True)
-        errors = [one for one in answers if isinstance(one, grpc.aio.AioRpcError)]
+        calls = [caller.unary(api.GetRequest(key=b"k"), wire.GetResult, 100) for _ in range(4000)]
+        responses = await asyncio.gather(*calls, return_exceptions=True)
+        errors = [one for one in responses if isinstance(one, grpc.aio.AioRpcError)]
         assert {code_of(error) for error in errors} <= {"BUSY"}
-        assert len(errors) < len(answers)
+        assert len(errors) < len(responses)
 
 
 async def test_request_id_requires_feature_level_3(tmp_path: Path) -> None:
@@ -196,29 +202,29 @@ async def test_request_id_requires_feature_level_3(tmp_path: Path) -> None:
         Caller(cluster.nodes[0]) as caller,
     ):
         with pytest.raises(grpc.aio.AioRpcError, match="kvorum cluster level 3") as refused:
-            await caller.ask(api.PutRequest(key=b"k", request_id="r"), wire.PutResult)
+            await caller.unary(api.PutRequest(key=b"k", request_id="r"), wire.PutResult)
         assert refused.value.code() is grpc.StatusCode.FAILED_PRECONDITION
-        assert (await caller.ask(api.GetRequest(key=b"k"), wire.GetResult)).ByteSize() <= 12
+        assert (await caller.unary(api.GetRequest(key=b"k"), wire.GetResult)).ByteSize() <= 12
 
 
 async def test_watch_resumed_on_another_node_delivers_missed_changes(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
-    async with Caller(first) as here, Caller(second) as there:
-        await here.ask(api.PutRequest(key=b"w/0", value=b"present"), wire.PutResult)
-        watch = here.stream(api.WatchRequest(prefix=b"w/", present=True), api.Changes)
-        told: list[bytes] = []
+    async with Caller(first) as first_caller, Caller(second) as second_caller:
+        await first_caller.unary(api.PutRequest(key=b"w/0", value=b"present"), wire.PutResult)
+        watch = first_caller.stream(api.WatchRequest(prefix=b"w/", present=True), api.Changes)
+        received: list[bytes] = []
         resume: dict[int, int] = {}
         async for message in watch:
-            told += [change.item.value for change in message.changes]
+            received += [change.item.value for change in message.changes]
             resume = dict(message.resume)
             if resume:
                 break
         watch.cancel()
-        assert told == [b"present"]
-        await there.ask(api.PutRequest(key=b"w/1", value=b"missed"), wire.PutResult)
-        await there.ask(api.DeleteRequest(key=b"w/0"), wire.DeleteResult)
+        assert received == [b"present"]
+        await second_caller.unary(api.PutRequest(key=b"w/1", value=b"missed"), wire.PutResult)
+        await second_caller.unary(api.DeleteRequest(key=b"w/0"), wire.DeleteResult)
         changes: list[api.Change] = []
-        async for message in there.stream(
+        async for message in second_caller.stream(
             api.WatchRequest(prefix=b"w/", resume=resume, previous=True), api.Changes
         ):
             changes += message.changes
@@ -236,26 +242,26 @@ async def test_request_id_is_applied_once_through_any_node(tmp_path: Path) -> No
     async with new_cluster(tmp_path, 3, "--partitions", "2") as cluster:
         visits = [api.IncrementRequest(key=b"n", request_id=f"visit {n}") for n in range(3)]
 
-        async def ask_everywhere(visit: api.IncrementRequest) -> list[int]:
-            answers = []
+        async def call_every_node(visit: api.IncrementRequest) -> list[int]:
+            responses = []
             for node in cluster.nodes:
                 if node.running:
                     async with Caller(node) as caller:
-                        answers.append((await caller.ask(visit, wire.IncrementResult)).value)
-            return answers
+                        responses.append((await caller.unary(visit, wire.IncrementResult)).value)
+            return responses
 
-        assert await ask_everywhere(visits[0]) == [1, 1, 1]
+        assert await call_every_node(visits[0]) == [1, 1, 1]
         (await cluster.leader()).kill()
-        assert await ask_everywhere(visits[0]) == [1, 1]
-        assert await ask_everywhere(visits[1]) == [2, 2]
+        assert await call_every_node(visits[0]) == [1, 1]
+        assert await call_every_node(visits[1]) == [2, 2]
         for node in cluster.nodes:
             node.end()
         cluster.start()
-        assert [await ask_everywhere(visit) for visit in visits] == [[1] * 3, [2] * 3, [3] * 3]
+        assert [await call_every_node(visit) for visit in visits] == [[1] * 3, [2] * 3, [3] * 3]
         async with Caller(cluster.nodes[0]) as caller:
             other = api.IncrementRequest(key=b"n", by=2, request_id="visit 0")
             with pytest.raises(grpc.aio.AioRpcError) as refused:
-                await caller.ask(other, wire.IncrementResult)
+                await caller.unary(other, wire.IncrementResult)
             assert code_of(refused.value) == "REQUEST_ID_REUSED"
 
 
@@ -263,11 +269,11 @@ async def test_node_without_a_leader_reports_it_before_the_deadline(tmp_path: Pa
     async with running_cluster(tmp_path) as cluster:
         last, *others = cluster.nodes
         async with Caller(last) as caller:
-            await caller.ask(api.PutRequest(key=b"k", value=b"v"), wire.PutResult)
+            await caller.unary(api.PutRequest(key=b"k", value=b"v"), wire.PutResult)
             watch = caller.stream(api.WatchRequest(key=b"k"), api.Changes)
-            begun = await watch.read()
-            assert isinstance(begun, api.Changes)
-            assert begun.resume
+            first_message = await watch.read()
+            assert isinstance(first_message, api.Changes)
+            assert first_message.resume
             for node in others:
                 node.kill()
 
@@ -276,19 +282,19 @@ async def test_node_without_a_leader_reports_it_before_the_deadline(tmp_path: Pa
                 return status is not None and not any(group.leader for group in status.groups)
 
             await eventually(knows_no_leader, "the last node has stepped down")
-            for request, answer in (
+            for request, response_type in (
                 (api.GetRequest(key=b"k"), wire.GetResult),
                 (api.DeleteRequest(key=b"k"), wire.DeleteResult),
             ):
                 with pytest.raises(grpc.aio.AioRpcError, match="no leader") as refused:
-                    await caller.ask(request, answer, timeout=5)
+                    await caller.unary(request, response_type, timeout=5)
                 # The node keeps retrying, and the last attempt may be in flight at the deadline.
                 assert refused.value.code() in (
                     grpc.StatusCode.UNAVAILABLE,
                     grpc.StatusCode.DEADLINE_EXCEEDED,
                 )
             stale = api.GetRequest(key=b"k", max_staleness_ms=0)
-            assert (await caller.ask(stale, wire.GetResult)).item.value == b"v"
+            assert (await caller.unary(stale, wire.GetResult)).item.value == b"v"
             last.signal(signal.SIGTERM)
             with contextlib.suppress(grpc.aio.AioRpcError):
                 while True:

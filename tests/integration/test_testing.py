@@ -17,11 +17,11 @@ from kvorum.testing._cluster import Cluster
 from kvorum.testing._node import ClusterError
 from kvorum.testing._ports import reserve_ports
 from kvorum.testing._watchdog import watchdog
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, python_path
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, python_path
 
 
 def test_cluster_survives_pause_kill_and_stop() -> None:
-    with Cluster() as cluster, cluster.client(timeout=PATIENCE_SECONDS) as kv:
+    with Cluster() as cluster, cluster.client(timeout=WAIT_TIMEOUT_SECONDS) as kv:
         kv.put("key", "value")
         first = cluster.leader()
         first.pause()
@@ -62,7 +62,7 @@ def test_nodes_and_clients_ignore_environment(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setenv("KVORUM_TICK_MS", "invalid")
     monkeypatch.setenv("PYTHONOPTIMIZE", "1")
     with Cluster(1) as cluster, contextlib.closing(asyncio.new_event_loop()) as loop:
-        kv = cluster.async_client(timeout=PATIENCE_SECONDS)
+        kv = cluster.async_client(timeout=WAIT_TIMEOUT_SECONDS)
         assert loop.run_until_complete(kv.count()) == 0
         close_from_sync_code(kv)
         with pytest.raises(ClientClosed):
@@ -115,7 +115,7 @@ def test_leaving_watchdog_block_kills_its_group(tmp_path: Path) -> None:
     with watchdog(tmp_path) as group:
         command = [sys.executable, "-c", "import signal; signal.pause()"]
         member = subprocess.Popen(command, process_group=group)
-    assert member.wait(PATIENCE_SECONDS) == -signal.SIGKILL
+    assert member.wait(WAIT_TIMEOUT_SECONDS) == -signal.SIGKILL
 
 
 OWNER = """

@@ -11,7 +11,7 @@ import pytest
 from kvorum import TLS, KvorumError, Transport
 from tests.integration.history import History
 from tests.integration.test_faults import load
-from tests.integration.test_nodes_find_nodes import discovering, says
+from tests.integration.test_nodes_find_nodes import discovering, wait_for_log_line
 from tests.kit.certificates import Authority
 from tests.kit.cluster import Cluster, NodeProcess, eventually, free_ports
 from tests.kit.tiers import slow_after
@@ -64,13 +64,13 @@ async def test_a_running_cluster_changes_to_tls_under_load(tmp_path: Path) -> No
         assert await asyncio.to_thread(node.wait) == 0, node.log[-2000:]
         node.start(*flags(authority, node.name), *options)
 
-        async def is_back() -> bool:
+        async def has_rejoined() -> bool:
             status = await cluster.status(node)
             return status is not None and all(
                 group.leader and group.lag < 1000 for group in status.groups
             )
 
-        await eventually(is_back, f"{node.name} is back")
+        await eventually(has_rejoined, f"{node.name} has rejoined")
 
     try:
         cluster.start()
@@ -110,7 +110,7 @@ async def test_tls_node_joins_by_dns_and_rejoins_after_removal(tmp_path: Path) -
                 return known.settled and not known.expected and names == ["n1", "n2", "n3", "n4"]
 
             newcomer.start(*own)
-            await says(newcomer, "waiting to be let in")
+            await wait_for_log_line(newcomer, "waiting to be let in")
             await kv.add_member("n4", newcomer.address)
             await eventually(has_joined, "n4 is a member")
             await kv.remove_member("n4")

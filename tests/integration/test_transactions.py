@@ -19,7 +19,7 @@ from kvorum import (
 from kvorum._transactions.transactions import Outcome
 from kvorum_cli.exits import Exit
 from tests.kit.cluster import (
-    PATIENCE_SECONDS,
+    WAIT_TIMEOUT_SECONDS,
     Cluster,
     Program,
     eventually,
@@ -32,7 +32,7 @@ CLIENTS = 4
 TRANSFERS = 15
 
 
-DIES_BEFORE_IT_DECIDES = """
+CRASH_BEFORE_DECISION_SCRIPT = """
 from kvorum._transactions.coordinator import Coordinator
 from kvorum_proto.wire.transaction_ids import text_of
 prepared = Coordinator._prepared
@@ -86,24 +86,24 @@ async def total(kv: AsyncClient) -> int:
 async def test_concurrent_transfers_preserve_the_total(cluster: Cluster, kv: AsyncClient) -> None:
     await kv.put_many(dict.fromkeys(ACCOUNTS, "100"))
 
-    async def transfer(own: AsyncClient, giver: str, taker: str) -> None:
+    async def transfer(own: AsyncClient, source: str, target: str) -> None:
         async def move(t: Transaction) -> None:
-            given, taken = await t.get(giver), await t.get(taker)
-            assert given is not None
-            assert taken is not None
-            t.put(giver, str(int(given.value) - 1))
-            t.put(taker, str(int(taken.value) + 1))
+            source_item, target_item = await t.get(source), await t.get(target)
+            assert source_item is not None
+            assert target_item is not None
+            t.put(source, str(int(source_item.value) - 1))
+            t.put(target, str(int(target_item.value) + 1))
 
         await own.run_transaction(move)
 
     async def customer(number: int) -> None:
         async with cluster.client() as own:
             for step in range(TRANSFERS):
-                giver, taker = (
+                source, target = (
                     ACCOUNTS[(number + n) % len(ACCOUNTS)] for n in (step, 2 * step + 1)
                 )
-                if giver != taker:
-                    await transfer(own, giver, taker)
+                if source != target:
+                    await transfer(own, source, target)
 
     transfers = asyncio.gather(*map(customer, range(CLIENTS)))
     while not transfers.done():
@@ -234,7 +234,7 @@ async def test_closing_client_releases_its_transaction_locks(
 async def test_transaction_of_a_crashed_client_is_aborted(
     cluster: Cluster, kv: AsyncClient
 ) -> None:
-    with Program(cluster, DIES_BEFORE_IT_DECIDES) as program:
+    with Program(cluster, CRASH_BEFORE_DECISION_SCRIPT) as program:
         identity = await program.line()
         program.kill()
     assert await kv.transaction_outcome(identity) == "pending"
@@ -261,7 +261,7 @@ async def test_cross_partition_transaction_requires_sessions(
 
 
 def test_transactions_work_with_the_blocking_client(cluster: Cluster) -> None:
-    with Client(cluster.endpoints, timeout=PATIENCE_SECONDS) as kv:
+    with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         kv.delete_range(everything=True)
         with kv.transaction() as t:
             t.put("a", "1")
@@ -340,7 +340,7 @@ def test_cli_lists_shows_and_resolves_pending_transactions(
     cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     kvorum = Shell(cluster.endpoints, capsysbinary)
-    with Program(cluster, DIES_BEFORE_IT_DECIDES) as program:
+    with Program(cluster, CRASH_BEFORE_DECISION_SCRIPT) as program:
         identity = asyncio.run(program.line())
         program.kill()
     assert "its client commits within" in kvorum("transactions", "list")

@@ -61,7 +61,7 @@ async def test_oversized_get_at_level_5_is_rejected_without_writing(level_5: Clu
         with pytest.raises(LimitExceeded, match=r"kv\.transaction\(\)"):
             await kv.txn(then=[Get("a"), Get("b"), Delete("b")])
         with pytest.raises(grpc.aio.AioRpcError) as rejected:
-            await store.ask(api.TxnRequest(success=[*GETS, DELETE_B]), wire.TxnResult)
+            await store.unary(api.TxnRequest(success=[*GETS, DELETE_B]), wire.TxnResult)
         assert code_of(rejected.value) == "LIMIT_EXCEEDED"
         assert await kv.get("b") is not None
 
@@ -91,10 +91,10 @@ async def test_store_txn_at_level_4_returns_the_value_also_on_retry(level_4: Clu
         await kv.put_many({"a": A, "b": B})
         request = api.TxnRequest(success=[*GETS, DELETE_B], request_id="get and delete")
         for _ in range(2):
-            page = (await store.ask(request, wire.TxnResult)).results[1].range
+            page = (await store.unary(request, wire.TxnResult)).results[1].range
             assert ([item.value for item in page.items], page.next_key) == ([B], b"")
         with pytest.raises(grpc.aio.AioRpcError) as rejected:
-            await store.ask(api.TxnRequest(success=[GETS[0]] * 8), wire.TxnResult)
+            await store.unary(api.TxnRequest(success=[GETS[0]] * 8), wire.TxnResult)
         assert code_of(rejected.value) == "LIMIT_EXCEEDED"
 
 

@@ -17,7 +17,7 @@ from kvorum import (
     Unauthenticated,
     Unavailable,
 )
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, run_program
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, run_program
 from tests.kit.fork_server import SERVER
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
 
@@ -30,7 +30,7 @@ async def test_revoked_permission_is_enforced_on_every_node(tmp_path: Path) -> N
                 tls=cluster.ca,
                 user="team",
                 password=PASSWORD,
-                timeout=PATIENCE_SECONDS,
+                timeout=WAIT_TIMEOUT_SECONDS,
             )
             for node in cluster.nodes
         ]
@@ -41,7 +41,7 @@ async def test_revoked_permission_is_enforced_on_every_node(tmp_path: Path) -> N
         await root.revoke("team", prefix="team/", read=True, write=True)
         for watch, client in zip(watches, clients, strict=True):
             with pytest.raises(PermissionDenied, match="may read all keys from"):
-                await watch.next(timeout=PATIENCE_SECONDS)
+                await watch.next(timeout=WAIT_TIMEOUT_SECONDS)
 
             async def is_refused(client: AsyncClient = client) -> bool:
                 try:
@@ -123,11 +123,14 @@ async def test_offline_token_restores_access(tmp_path: Path) -> None:
     async with guarded_cluster(tmp_path, 1) as cluster:
         (node,) = cluster.nodes
         node.kill()
-        made = await asyncio.to_thread(run_program, SERVER, "token", "--data", str(node.data))
-        assert (made.returncode, made.stderr) == (0, "")
+        result = await asyncio.to_thread(run_program, SERVER, "token", "--data", str(node.data))
+        assert (result.returncode, result.stderr) == (0, "")
         cluster.start()
         async with AsyncClient(
-            cluster.endpoints, tls=cluster.ca, token=made.stdout.strip(), timeout=PATIENCE_SECONDS
+            cluster.endpoints,
+            tls=cluster.ca,
+            token=result.stdout.strip(),
+            timeout=WAIT_TIMEOUT_SECONDS,
         ) as rescue:
             await rescue.set_password("root", "never forgotten again")
         async with AsyncClient(
@@ -148,10 +151,10 @@ async def test_restored_backup_includes_users(tmp_path: Path) -> None:
     restored = GuardedCluster(tmp_path / "new", 1)
     (node,) = restored.nodes
     arguments = ["--data", str(node.data), "--name", node.name, "--token", "once"]
-    made = await asyncio.to_thread(
+    result = await asyncio.to_thread(
         run_program, SERVER, "restore", str(file), *arguments, "--initial-cluster", restored.initial
     )
-    assert made.returncode == 0, made.stderr
+    assert result.returncode == 0, result.stderr
     try:
         restored.start()
         async with AsyncClient(restored.endpoints, tls=restored.ca) as anonymous:
@@ -225,7 +228,7 @@ async def test_survivor_reports_status_and_keeps_users_after_recovery(
         assert recovered.returncode == 0, recovered.stderr
         survivor.start(*cluster.flags(survivor.name))
         async with client_of("team") as team:
-            await team.put("team/a", "2", timeout=PATIENCE_SECONDS)
+            await team.put("team/a", "2", timeout=WAIT_TIMEOUT_SECONDS)
             with pytest.raises(PermissionDenied):
                 await team.get("other")
         async with AsyncClient(survivor.address, tls=cluster.ca) as anonymous:
@@ -239,7 +242,7 @@ async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
         cluster.certified("root") as root,
         cluster.certified("team") as team,
     ):
-        is_over = asyncio.Event()
+        stop = asyncio.Event()
 
         async def present() -> int:
             item = await team.get("team/n")
@@ -247,7 +250,7 @@ async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
 
         async def count() -> int:
             done = 0
-            while not is_over.is_set():
+            while not stop.is_set():
                 await team.increment("team/n")
                 done += 1
             return done
@@ -264,7 +267,7 @@ async def test_toggling_auth_under_load_loses_no_writes(tmp_path: Path) -> None:
 
                 await eventually(has_progressed, "the counter keeps increasing")
         finally:
-            is_over.set()
+            stop.set()
         assert sum(await asyncio.gather(*counting)) == await present()
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc.aio
 
 from kvorum_proto.kv_pb2 import ClientHello, WatchCreate, WatchedFrame, WatchEvent, WatchFrame
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, running_cluster
 
 WATCH = "/kvorum.v1.KV/Watch"
 GROUP = 1
@@ -32,7 +32,7 @@ class Stream:
 
     async def listen(self) -> bool:
         """Process the next frame. Return False if the stream has ended."""
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
             data = await self._call.read()
         if not isinstance(data, bytes):
             return False

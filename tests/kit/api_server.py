@@ -15,7 +15,7 @@ import aiohttp
 from bench.server_process import ServerProcess
 from kvorum_proto.net.tls import TlsFiles
 from tests.kit.certificates import Authority
-from tests.kit.cluster import PATIENCE_SECONDS, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
 
 START_TIMEOUT_SECONDS = 90
 POLL_SECONDS = 0.1
@@ -82,7 +82,7 @@ class ApiServer(ServerProcess):
             self.url,
             connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=self.ca)),
             headers={"Authorization": f"Bearer {self.token}"},
-            timeout=aiohttp.ClientTimeout(sock_read=2 * PATIENCE_SECONDS),
+            timeout=aiohttp.ClientTimeout(sock_read=2 * WAIT_TIMEOUT_SECONDS),
         ) as session:
             yield ApiClient(session)
 

@@ -22,7 +22,7 @@ from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeSta
 from kvorum.testing._ports import reserve_ports
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
-PATIENCE_SECONDS = 30.0
+WAIT_TIMEOUT_SECONDS = 30.0
 POLL_SECONDS = 0.02
 
 
@@ -32,31 +32,31 @@ def free_ports(count: int) -> range:
         return reserve_ports(count, reservations)
 
 
-_unlistened = socket.socket()
-_unlistened.bind(("", free_ports(1)[0]))
-UNREACHABLE = f"127.0.0.1:{_unlistened.getsockname()[1]}"
+_bound_socket = socket.socket()
+_bound_socket.bind(("", free_ports(1)[0]))
+UNREACHABLE = f"127.0.0.1:{_bound_socket.getsockname()[1]}"
 """An address that refuses connections, because this process binds it but does not listen."""
 
 
-async def eventually(condition: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Wait until `condition` is true. On timeout, fail with a message that includes `what`."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
+async def eventually(condition: Callable[[], Awaitable[bool]], description: str) -> None:
+    """Wait until `condition` is true. On timeout, fail with `description` in the message."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while not await condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        assert time.monotonic() < deadline, f"timed out waiting until {description}"
         await asyncio.sleep(POLL_SECONDS)
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Location:
     """Where a node runs: its ``host:port`` and an optional command prefix that launches it."""
 
     address: str
     launcher: tuple[str, ...] = ()
 
 
-def loopback(count: int) -> list[Place]:
-    """Return `count` places on free loopback ports."""
-    return [Place(f"127.0.0.1:{port}") for port in free_ports(count)]
+def loopback(count: int) -> list[Location]:
+    """Return `count` locations on free loopback ports."""
+    return [Location(f"127.0.0.1:{port}") for port in free_ports(count)]
 
 
 def python_path(modules: Path | None = None) -> str:
@@ -70,10 +70,12 @@ class NodeProcess:
     fork_server: ClassVar[ForkServer | None] = None
     """The fork server that speeds up startup. If None, each node starts a new interpreter."""
 
-    def __init__(self, name: str, place: Place, directory: Path, arguments: Sequence[str]) -> None:
+    def __init__(
+        self, name: str, location: Location, directory: Path, arguments: Sequence[str]
+    ) -> None:
         self.name = name
-        self.address = place.address
-        self._launcher = place.launcher
+        self.address = location.address
+        self._launcher = location.launcher
         self.data = directory / name
         self.log_path = directory / f"{name}.log"
         self._arguments = list(arguments)
@@ -81,11 +83,11 @@ class NodeProcess:
         """The module directory of the release to run, or None for the current code."""
         self._process: subprocess.Popen[bytes] | Forked | None = None
 
-    def start(self, *more: str) -> None:
-        """Start the process with the extra arguments `more`, appending its output to the log."""
+    def start(self, *extra_arguments: str) -> None:
+        """Start the process with `extra_arguments`, appending its output to the log."""
         assert not self.running
         arguments = ["--name", self.name, "--data", str(self.data), "--listen", self.address]
-        arguments += [*self._arguments, *more]
+        arguments += [*self._arguments, *extra_arguments]
         if self.fork_server and not self._launcher and not self.modules:
             environment = self._environment()
             self._process = self.fork_server.start(
@@ -99,8 +101,10 @@ class NodeProcess:
             )
 
     def _environment(self) -> dict[str, str]:
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")}
-        return kept | {"PYTHONPATH": python_path(self.modules)}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("KVORUM_")
+        }
+        return inherited | {"PYTHONPATH": python_path(self.modules)}
 
     @property
     def running(self) -> bool:
@@ -126,7 +130,7 @@ class NodeProcess:
     def wait(self) -> int:
         """Wait for the process to exit and return its exit code."""
         assert self._process is not None
-        return self._process.wait(PATIENCE_SECONDS)
+        return self._process.wait(WAIT_TIMEOUT_SECONDS)
 
     @property
     def log(self) -> str:
@@ -170,12 +174,12 @@ class Cluster:
         count: int = 3,
         *,
         options: Sequence[str] = (),
-        places: Sequence[Place] = (),
+        locations: Sequence[Location] = (),
     ) -> None:
-        places = places or loopback(count)
+        locations = locations or loopback(count)
         names = [f"n{number}" for number in range(1, count + 1)]
         self.initial = ",".join(
-            f"{name}={place.address}" for name, place in zip(names, places, strict=True)
+            f"{name}={location.address}" for name, location in zip(names, locations, strict=True)
         )
         self.transport: Transport = "frames"
         """The transport that clients use."""
@@ -183,8 +187,8 @@ class Cluster:
         """The TLS settings of clients, if the nodes use TLS."""
         arguments = ["--initial-cluster", self.initial, "--replicas", str(min(3, count)), *options]
         self.nodes = [
-            NodeProcess(name, place, directory, arguments)
-            for name, place in zip(names, places, strict=True)
+            NodeProcess(name, location, directory, arguments)
+            for name, location in zip(names, locations, strict=True)
         ]
 
     @property
@@ -203,7 +207,7 @@ class Cluster:
         for node in self.nodes:
             node.end()
 
-    def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
+    def client(self, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client with all nodes as endpoints."""
         return AsyncClient(
             self.endpoints, timeout=timeout, transport=self.transport, tls=self.client_tls
@@ -226,7 +230,7 @@ class Cluster:
 
     def emptied(self) -> Self:
         """Delete all keys and leases, and return the cluster."""
-        with Client(self.endpoints, timeout=PATIENCE_SECONDS) as kv:
+        with Client(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as kv:
             for lease in kv.leases():
                 with contextlib.suppress(LeaseNotFound):
                     kv.revoke_lease(lease.id)
@@ -237,7 +241,7 @@ class Cluster:
         """Wait until a running node reports that it leads `group`, and return that node."""
         found: list[NodeProcess] = []
 
-        async def one_leads() -> bool:
+        async def has_leader() -> bool:
             for node in self.nodes:
                 status = await self.status(node) if node.running else None
                 roles = {} if status is None else {one.group: one.role for one in status.groups}
@@ -246,7 +250,7 @@ class Cluster:
                     return True
             return False
 
-        await eventually(one_leads, f"group {group} has a leader")
+        await eventually(has_leader, f"group {group} has a leader")
         return found[0]
 
     async def applied(self, node: NodeProcess, group: int = 1) -> int:

@@ -8,7 +8,7 @@ from pathlib import Path
 import grpc
 
 from kvorum_proto import etcd_pb2 as etcd
-from tests.kit.cluster import PATIENCE_SECONDS, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
 from tests.kit.etcd_stub import UNLIMITED, EtcdStub
 
 CHANNEL_OPTIONS = (
@@ -49,7 +49,7 @@ def running_etcd(directory: Path, *options: str) -> Iterator[str]:
     try:
         with grpc.insecure_channel(address, CHANNEL_OPTIONS) as channel:
             read = etcd.RangeRequest(key=b"ready")
-            EtcdStub(channel).Range(read, wait_for_ready=True, timeout=PATIENCE_SECONDS)
+            EtcdStub(channel).Range(read, wait_for_ready=True, timeout=WAIT_TIMEOUT_SECONDS)
         yield address
     finally:
         process.kill()

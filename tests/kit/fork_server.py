@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Self
 
 SERVER, KVORUM = "kvorum_server.__main__", "kvorum_cli.main"
-PATIENCE_SECONDS = 90.0
+WAIT_TIMEOUT_SECONDS = 90.0
 
 
 class Forked:
@@ -101,7 +101,7 @@ class ForkServer:
             output, errors = Path(directory, "output"), Path(directory, "errors")
             environment = os.environ | variables
             process = self.start(program, arguments, environment, output=output, errors=errors)
-            code = process.wait(PATIENCE_SECONDS)
+            code = process.wait(WAIT_TIMEOUT_SECONDS)
             return subprocess.CompletedProcess(
                 arguments, code, output.read_text(), errors.read_text()
             )
@@ -131,7 +131,7 @@ def serve() -> str:
             children.add(answer)
         else:
             program, *more = request
-            become(*more)
+            set_up_child(*more)
             return str(program)
         print(answer, flush=True)
     for child in children:
@@ -139,12 +139,14 @@ def serve() -> str:
     sys.exit()
 
 
-def become(arguments: list[str], environment: dict[str, str], output: str, errors: str) -> None:
+def set_up_child(
+    arguments: list[str], environment: dict[str, str], output: str, errors: str
+) -> None:
     """Set up the standard streams, arguments and environment of a forked child."""
-    nothing, writer = os.pipe()
+    empty_stdin, writer = os.pipe()
     os.close(writer)
     files = [os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND) for path in (output, errors)]
-    for number, descriptor in enumerate((nothing, *files)):
+    for number, descriptor in enumerate((empty_stdin, *files)):
         os.dup2(descriptor, number)
         os.close(descriptor)
     sys.argv[1:] = arguments

@@ -11,7 +11,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
     ProtoReflectionDescriptorDatabase,
 )
 
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 
 
 def call_by_reflection(
@@ -27,6 +27,6 @@ def call_by_reflection(
     message = json_format.Parse(request, GetMessageClass(described.input_type)())
     make = GetMessageClass(described.output_type).FromString
     call = channel.unary_stream(f"/{service}/{method}", None, make)
-    answers = call(message.SerializeToString(), timeout=PATIENCE_SECONDS, metadata=metadata)
+    answers = call(message.SerializeToString(), timeout=WAIT_TIMEOUT_SECONDS, metadata=metadata)
     for answer in answers:
         yield json_format.MessageToDict(answer)

@@ -8,7 +8,7 @@ from kvorum import TLS, AsyncClient
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from tests.kit.certificates import Authority
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
 
 PASSWORD = "correct horse"
 CAPABILITIES = ("members", "backup", "users", "status")
@@ -41,11 +41,11 @@ class GuardedCluster(Cluster):
         tls = ["--tls-certificate", files.certificate, "--tls-key", files.key, "--tls-ca", files.ca]
         return [*tls, "--tls-client-certificates", "optional"]
 
-    def client(self, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
+    def client(self, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client that logs in as ``root``."""
         return self.client_of("root", timeout=timeout)
 
-    def client_of(self, user: str, *, timeout: float = PATIENCE_SECONDS) -> AsyncClient:
+    def client_of(self, user: str, *, timeout: float = WAIT_TIMEOUT_SECONDS) -> AsyncClient:
         """Return a client that logs in as `user` with a password."""
         return AsyncClient(
             self.endpoints, timeout=timeout, tls=self.ca, user=user, password=PASSWORD
@@ -53,7 +53,9 @@ class GuardedCluster(Cluster):
 
     def certified(self, user: str) -> AsyncClient:
         """Return a client that authenticates as `user` with a certificate."""
-        return AsyncClient(self.endpoints, timeout=PATIENCE_SECONDS, tls=self._certificate(user))
+        return AsyncClient(
+            self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self._certificate(user)
+        )
 
     def _certificate(self, user: str) -> TLS:
         files = self.authority.user(user)

@@ -10,7 +10,7 @@ from typing import cast
 
 from hpack import Decoder, Encoder
 
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, _, RST_STREAM, SETTINGS, _, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = range(10)
@@ -38,10 +38,10 @@ def message(payload: bytes, *, compressed: bool = False) -> bytes:
     return struct.pack(">BI", compressed, len(payload)) + payload
 
 
-def request_headers(path: str, more: Fields = ()) -> list[tuple[str, str]]:
-    """Return the headers of a gRPC call. `more` adds or replaces headers, and "" removes one."""
+def request_headers(path: str, extra_headers: Fields = ()) -> list[tuple[str, str]]:
+    """Return the headers of a gRPC call, updated with `extra_headers`. "" removes a header."""
     fields = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "node"}
-    fields |= {"content-type": "application/grpc", "te": "trailers", **dict(more)}
+    fields |= {"content-type": "application/grpc", "te": "trailers", **dict(extra_headers)}
     return [(name, value) for name, value in fields.items() if value]
 
 
@@ -112,10 +112,10 @@ class RawClient:
         data, self.output = bytes(self.output), bytearray()
         return data
 
-    def start(self, path: str, more: Fields = (), *, end: bool = False) -> Response:
+    def start(self, path: str, extra_headers: Fields = (), *, end: bool = False) -> Response:
         """Send the headers of a request."""
         response = self.add_response()
-        self.headers(response.stream_id, request_headers(path, more), end=end)
+        self.headers(response.stream_id, request_headers(path, extra_headers), end=end)
         return response
 
     def add_response(self) -> Response:
@@ -124,9 +124,9 @@ class RawClient:
         response = self.responses[stream_id] = Response(stream_id)
         return response
 
-    def call(self, path: str, payload: bytes = b"", more: Fields = ()) -> Response:
+    def call(self, path: str, payload: bytes = b"", extra_headers: Fields = ()) -> Response:
         """Send a complete request with one message."""
-        response = self.start(path, more)
+        response = self.start(path, extra_headers)
         self.send(response, message(payload), end=True)
         return response
 
@@ -239,7 +239,7 @@ class SocketClient(RawClient, asyncio.Protocol):
         self.flush()
         while not (condition() or self.is_lost):
             self._changed.clear()
-            async with asyncio.timeout(PATIENCE_SECONDS):
+            async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
                 await self._changed.wait()
 
     async def wait_for_each(self, condition: Callable[[Response], object]) -> None:

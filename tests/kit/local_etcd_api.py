@@ -16,21 +16,21 @@ from tests.kit.local_node import local_node
 
 
 @dataclass
-class Served:
+class LocalEtcdApi:
     node: Node
     kv: AsyncClient
     etcd: EtcdStub
 
 
 @contextlib.asynccontextmanager
-async def serving(directory: Path, **options: Any) -> AsyncIterator[Served]:
+async def serving(directory: Path, **options: Any) -> AsyncIterator[LocalEtcdApi]:
     """Yield a single node that runs with `options`, and its clients."""
     async with (
         local_node(directory, **options) as node,
         AsyncClient(node.config.listen) as kv,
         grpc.aio.insecure_channel(node.config.listen, UNLIMITED) as channel,
     ):
-        yield Served(node, kv, EtcdStub(channel))
+        yield LocalEtcdApi(node, kv, EtcdStub(channel))
 
 
 async def failure(call: Any) -> tuple[str, str]:

@@ -24,11 +24,11 @@ async def local_node(
     members = f"n1={address}" if has_cluster else f"n1={address},n2={UNREACHABLE}"
     options = {"segment_bytes": 1 << 20, "log_format": "json", **options}
     node = Node(Config(data=directory, listen=address, initial_cluster=members, **options))
-    life = asyncio.create_task(node.run())
+    task = asyncio.create_task(node.run())
 
     async def is_ready() -> bool:
-        if life.done():
-            life.result()
+        if task.done():
+            task.result()
         if not node._health_at:
             return False
         leaders = [partition.leader for partition in node.core.hello().table.partitions]
@@ -41,8 +41,8 @@ async def local_node(
             await eventually(is_ready, "the node serves")
         yield node
     finally:
-        if not life.done():
+        if not task.done():
             node.begin_stop()
-        code = await life
+        code = await task
         structlog.reset_defaults()
     assert code == 0, "the node has failed"

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from kvorum_cli.main import run
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 
 KVORUM = (sys.executable, "-c", "from kvorum_cli.main import main; main()")
 """The console script."""
@@ -61,7 +61,7 @@ def started(endpoints: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
         yield process
     finally:
         process.terminate()
-        process.wait(PATIENCE_SECONDS)
+        process.wait(WAIT_TIMEOUT_SECONDS)
         for stream in (process.stdout, process.stderr):
             assert stream is not None, "stdout and stderr must be pipes"
             stream.close()

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from kvorum_proto import store_pb2 as api
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 
 STORE = api.DESCRIPTOR.services_by_name["Store"]
 
@@ -23,7 +23,7 @@ def start_call(channel: grpc.aio.Channel, request: Message, **options: Any) -> A
     create: Any = channel.unary_stream if method.server_streaming else channel.unary_unary
     parse = GetMessageClass(method.output_type).FromString
     stub = create(f"/{STORE.full_name}/{method.name}", None, parse)
-    return stub(request.SerializeToString(), **{"timeout": PATIENCE_SECONDS} | options)
+    return stub(request.SerializeToString(), **{"timeout": WAIT_TIMEOUT_SECONDS} | options)
 
 
 async def start_watch(channel: grpc.aio.Channel, request: api.WatchRequest) -> Any:
@@ -41,7 +41,7 @@ async def read_changes(watch: Any, count: int) -> list[api.Change]:
     return changes
 
 
-async def ending_of(call: Any) -> tuple[str, str | None]:
+async def final_status(call: Any) -> tuple[str, str | None]:
     """Discard the remaining responses. Return the status name and the ``kvorum-error`` trailer."""
     try:
         while hasattr(call, "read") and await call.read() is not grpc.aio.EOF:

@@ -14,7 +14,7 @@ class Handshake:
     node: Names
 
 
-def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Handshake:
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> Handshake:
     """Perform a handshake in memory. Raise SSLError if either side rejects the other."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialling = client.wrap_bio(to_client, to_server, server_hostname=host)

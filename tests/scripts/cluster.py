@@ -71,8 +71,8 @@ class Disk:
         """Return whether a committed entry is durable here, in the log or the checkpoint."""
         if entry.index <= self.start.index:
             return True
-        place = entry.index - self.start.index - 1
-        return place < len(self.entries) and self.entries[place] == entry
+        position = entry.index - self.start.index - 1
+        return position < len(self.entries) and self.entries[position] == entry
 
     @property
     def last(self) -> tuple[int, int]:

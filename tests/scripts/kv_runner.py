@@ -89,13 +89,13 @@ def run_script(text: str, runner: Interpreter) -> str:
     blocks = []
     for block in text.strip("\n").split("\n\n"):
         commands = block.split("\n---")[0].rstrip("\n")
-        happened = [
+        output = [
             line for command in commands_of(commands.split("\n")) for line in runner.run(command)
         ]
         if all(line.startswith("#") for line in commands.split("\n")):
             blocks.append(commands)
         else:
-            blocks.append("\n".join([commands, "---", *happened]))
+            blocks.append("\n".join([commands, "---", *output]))
     return "\n\n".join(blocks) + "\n"
 
 
@@ -125,7 +125,7 @@ class Runner:
         name, *words = command[0].split(" ")
         match name:
             case "get" | "range" | "lease" | "leases":
-                return [f"{command[0]} -> {shown(self.harness.read(query(name, words)))}"]
+                return [f"{command[0]} -> {format_result(self.harness.read(query(name, words)))}"]
             case "restart":
                 self.harness.restart()
                 return ["restarted"]
@@ -164,7 +164,7 @@ class Runner:
             return "nothing is due"
         result = self.harness.do(due, stamp=self.harness.stamp)
         leases = " ".join(map(str, due.lease_expire.leases))
-        return f"expire {leases}: {shown(result)}"
+        return f"expire {leases}: {format_result(result)}"
 
     def apply(self, command: list[str]) -> list[str]:
         """Apply one entry and return the result of each of its commands."""
@@ -182,7 +182,7 @@ class Runner:
                 self.sessions.append(result.session_open.session)
         lines = []
         for text, result in zip(texts, results, strict=True):
-            lines.append(f"{text} -> {shown(result)}")
+            lines.append(f"{text} -> {format_result(result)}")
             lines += nested(result, "  ")
         return lines
 
@@ -241,20 +241,20 @@ def transaction(lines: list[str]) -> Txn:
     """Parse a transaction from its indented lines."""
     txn = Txn()
     depth = len(lines[0]) - len(lines[0].lstrip()) if lines else 0
-    place = 0
-    while place < len(lines):
-        inner = place + 1
+    position = 0
+    while position < len(lines):
+        inner = position + 1
         while inner < len(lines) and lines[inner].startswith(" " * (depth + 1)):
             inner += 1
-        word, *words = lines[place].split()
+        word, *words = lines[position].split()
         if word == "if":
             txn.compares.append(compare(words))
         elif word == "then":
-            txn.success.append(operation(words, lines[place + 1 : inner]))
+            txn.success.append(operation(words, lines[position + 1 : inner]))
         else:
-            assert word == "else", lines[place]
-            txn.failure.append(operation(words, lines[place + 1 : inner]))
-        place = inner
+            assert word == "else", lines[position]
+            txn.failure.append(operation(words, lines[position + 1 : inner]))
+        position = inner
     return txn
 
 
@@ -364,7 +364,7 @@ def lease(found: LeaseInfo) -> str:
     )
 
 
-def shown(result: Result) -> str:
+def format_result(result: Result) -> str:
     """Format a result as one line."""
     match result.WhichOneof("result"):
         case "error":
@@ -380,18 +380,18 @@ def shown(result: Result) -> str:
             )
         case "put":
             previous = result.put.previous
-            was = f", was {item(previous)}" if result.put.HasField("previous") else ""
+            suffix = f", was {item(previous)}" if result.put.HasField("previous") else ""
             key = f"{text(result.put.key)} at " if result.put.key else ""
-            return f"{key}revision {result.put.revision}{was}"
+            return f"{key}revision {result.put.revision}{suffix}"
         case "delete":
-            was = item(result.delete.previous) if result.delete.HasField("previous") else ""
+            suffix = item(result.delete.previous) if result.delete.HasField("previous") else ""
             done = "deleted" if result.delete.deleted else "nothing there"
-            return f"revision {result.delete.revision}, {done}{', was ' + was if was else ''}"
+            return f"revision {result.delete.revision}, {done}{', was ' + suffix if suffix else ''}"
         case "delete_range":
             answer = result.delete_range
             continuation = f"; continues at {text(answer.next_key)}" if answer.next_key else ""
-            were = "".join(f", {text(one.key)} was {item(one)}" for one in answer.previous)
-            return f"revision {answer.revision}, {answer.deleted} deleted{were}{continuation}"
+            suffix = "".join(f", {text(one.key)} was {item(one)}" for one in answer.previous)
+            return f"revision {answer.revision}, {answer.deleted} deleted{suffix}{continuation}"
         case "increment":
             return f"revision {result.increment.revision}, {result.increment.value}"
         case "txn":
@@ -414,7 +414,7 @@ def shown(result: Result) -> str:
         case "lease_keep_alive":
             return " ".join(map(str, result.lease_keep_alive.ttl_ms))
         case "lease":
-            return shown_lease(result.lease)
+            return format_lease_result(result.lease)
         case "leases":
             more = "; more" if result.leases.more else ""
             return f"{'; '.join(map(lease, result.leases.leases)) or '-'}{more}"
@@ -422,7 +422,7 @@ def shown(result: Result) -> str:
             return str(other)
 
 
-def shown_lease(answer: LeaseResult) -> str:
+def format_lease_result(answer: LeaseResult) -> str:
     """Format a lease and one page of its keys."""
     if not answer.HasField("lease"):
         return "not found"
@@ -435,7 +435,7 @@ def nested(result: Result, indent: str) -> list[str]:
     """Format the results inside a transaction as indented lines."""
     lines = []
     for one in result.txn.results:
-        lines.append(f"{indent}{shown(one)}")
+        lines.append(f"{indent}{format_result(one)}")
         lines += nested(one, indent + "  ")
     return lines
 

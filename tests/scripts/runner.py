@@ -346,11 +346,11 @@ def run_script(text: str, protocol: str) -> str:
     blocks: list[str] = []
     for block in text.strip("\n").split("\n\n"):
         commands = block.split("\n---")[0].splitlines()
-        happened: list[str] = []
+        output: list[str] = []
         for command in commands:
             if not command.startswith("#"):
-                happened += runner.run(command)
-        blocks.append("\n".join([*commands, *(["---", *happened] if happened else [])]))
+                output += runner.run(command)
+        blocks.append("\n".join([*commands, *(["---", *output] if output else [])]))
     return "\n\n".join(blocks) + "\n"
 
 

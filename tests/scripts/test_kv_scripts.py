@@ -21,11 +21,11 @@ SCRIPTS = sorted(path for name in RUNNERS for path in Path(__file__).parent.glob
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_golden_script_output_matches(path: Path) -> None:
     expected = path.read_text()
-    happened = run_script(expected, RUNNERS[path.parent.name]())
+    actual = run_script(expected, RUNNERS[path.parent.name]())
     if os.environ.get("UPDATE_GOLDEN"):
-        path.write_text(happened)
+        path.write_text(actual)
         return
-    assert happened == expected
+    assert actual == expected
 
 
 def test_golden_scripts_are_found() -> None:

@@ -20,11 +20,11 @@ CASES = [
 @pytest.mark.parametrize(("path", "protocol"), CASES)
 def test_script(path: Path, protocol: str) -> None:
     expected = path.read_text()
-    happened = run_script(expected, protocol)
+    actual = run_script(expected, protocol)
     if os.environ.get("UPDATE_GOLDEN"):
-        path.write_text(happened)
+        path.write_text(actual)
         return
-    assert happened == expected
+    assert actual == expected
 
 
 def test_scripts_were_found() -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from kvorum import AsyncClient, KvorumError, NodeStatus
 from kvorum_proto.wire.backup_file import BackupReader, ItemsBlock
 from tests.chaos.node_logs import NodeLog
-from tests.kit.cluster import PATIENCE_SECONDS, NodeProcess, Place, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Location, NodeProcess, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster
 from tests.simulator.checks.checkers import require
 from tests.simulator.checks.isolation import check_total
@@ -38,7 +38,7 @@ class SoakCluster(GuardedCluster):
         self._directory = directory
         self._survivor: NodeProcess | None = None
         self._backups = 0
-        self.admin = AsyncClient(self.endpoints, timeout=PATIENCE_SECONDS, tls=self.client_tls)
+        self.admin = AsyncClient(self.endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=self.client_tls)
 
     async def ready(self) -> None:
         """Enable auth, and add the unprivileged user that sends the load."""
@@ -111,7 +111,7 @@ class SoakCluster(GuardedCluster):
         await self.admin.replace_member(lost.name)
         others = ",".join(node.address for node in self.nodes if node is not lost)
         arguments = ["--join", others, *OPTIONS]
-        node = NodeProcess(lost.name, Place(lost.address), self._directory, arguments)
+        node = NodeProcess(lost.name, Location(lost.address), self._directory, arguments)
         self.nodes[self.nodes.index(lost)] = node
         node.start(*self.flags(node.name))
 
@@ -130,7 +130,7 @@ class SoakCluster(GuardedCluster):
         for node in self.nodes:
             pem = Path(self.authority.node(node.name).certificate).read_text()
 
-            async def presents(node: NodeProcess = node, pem: str = pem) -> bool:
+            async def presents_certificate(node: NodeProcess = node, pem: str = pem) -> bool:
                 await asyncio.sleep(0.2)
                 host, port = node.address.split(":")
                 _, writer = await asyncio.open_connection(host, port, ssl=context)
@@ -138,7 +138,7 @@ class SoakCluster(GuardedCluster):
                 writer.transport.abort()
                 return presented == ssl.PEM_cert_to_DER_cert(pem)
 
-            await eventually(presents, f"{node.name} presents its new certificate")
+            await eventually(presents_certificate, f"{node.name} presents its new certificate")
 
     async def back_up(self) -> None:
         """Save a backup, and verify its checksums and contents."""

@@ -21,7 +21,7 @@ import kvorum
 from tests.chaos.records import Record
 from tests.chaos.workload import GENERATIONS, Workload, generation_at, generation_of, prefix_of
 from tests.chaos.workload import scan_of as scan_of_generation
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.guarded import PASSWORD
 from tests.simulator.checks.checkers import Violation, require
 from tests.simulator.checks.isolation import check_total
@@ -70,10 +70,12 @@ class Load:
 
     async def run(self) -> None:
         """Run all workloads until standard input is closed."""
-        patient = {"timeout": PATIENCE_SECONDS}
+        timeout_options = {"timeout": WAIT_TIMEOUT_SECONDS}
         self._acknowledged = dict.fromkeys(DOCUMENTS, b"")
-        await self._kv.put_many(self._acknowledged | dict.fromkeys(ACCOUNTS, b"0"), **patient)
-        revision = (await self._kv.put(TAG + b"start", b"", **patient)).revision
+        await self._kv.put_many(
+            self._acknowledged | dict.fromkeys(ACCOUNTS, b"0"), **timeout_options
+        )
+        revision = (await self._kv.put(TAG + b"start", b"", **timeout_options)).revision
         async with asyncio.TaskGroup() as watchers:
             watching = [watchers.create_task(self._watch(self._api(n), revision)) for n in APIS]
             async with asyncio.TaskGroup() as workers:
@@ -82,9 +84,9 @@ class Load:
                 print("started", flush=True)
                 await _end_of_input()
                 self._stopping.set()
-            await self._kv.put(TAG + END_KEY, b"", **patient)
+            await self._kv.put(TAG + END_KEY, b"", **timeout_options)
             # The events of a watcher that is still behind are reported as lost.
-            for task in (await asyncio.wait(watching, timeout=PATIENCE_SECONDS))[1]:
+            for task in (await asyncio.wait(watching, timeout=WAIT_TIMEOUT_SECONDS))[1]:
                 task.cancel()
         for api in self._apis:
             await api.disconnect()
@@ -243,7 +245,7 @@ class Load:
 
         async with (
             kvorum.AsyncClient(self._endpoints, timeout=TIMEOUT_SECONDS, tls=self._tls) as kv,
-            kv.lock(f"{DATA}audit", timeout=PATIENCE_SECONDS),
+            kv.lock(f"{DATA}audit", timeout=WAIT_TIMEOUT_SECONDS),
             kv.watch(prefix=f"{DATA}account/"),
         ):
             check_total(await kv.run_transaction(read))
@@ -253,7 +255,7 @@ class Load:
         key = b"lease/%s/%d" % (api.name.encode(), number)
         revokes = number % 2 == 0
         # A lease that is to be revoked must not expire first, even on a stalled machine.
-        ttl_seconds = int(PATIENCE_SECONDS) if revokes else LEASE_SECONDS
+        ttl_seconds = int(WAIT_TIMEOUT_SECONDS) if revokes else LEASE_SECONDS
         await api.connect()
         begin = time.monotonic()
         try:
@@ -272,7 +274,9 @@ class Load:
             return
         while await _exists(api, key):
             overdue = time.monotonic() - begin - ttl_seconds
-            require(overdue < PATIENCE_SECONDS, f"{key!r} exists {overdue:.0f} s after its expiry")
+            require(
+                overdue < WAIT_TIMEOUT_SECONDS, f"{key!r} exists {overdue:.0f} s after its expiry"
+            )
             await asyncio.sleep(0.5)
         age = time.monotonic() - begin
         require(age >= ttl_seconds, f"{key!r} expired after {age:.2f} s of {ttl_seconds} s")

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 from tests.chaos.records import Record
-from tests.kit.cluster import PATIENCE_SECONDS, forking_nodes, python_path
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, forking_nodes, python_path
 from tests.simulator.checks.checkers import require
 from tests.soak.apis import USER
 from tests.soak.cluster import SoakCluster, measure_process
@@ -83,7 +83,7 @@ async def _running_load(
         require(bool(await load.stdout.readline()), f"the load did not start; see {log.name}")
         yield load
         load.stdin.close()
-        code = await asyncio.wait_for(load.wait(), 4 * PATIENCE_SECONDS)
+        code = await asyncio.wait_for(load.wait(), 4 * WAIT_TIMEOUT_SECONDS)
         require(code == 0, f"the load exited with code {code}; see {log.name}")
     finally:
         if load.returncode is None:

@@ -20,7 +20,7 @@ from tests.etcd.differential.endpoint import Difference, Failed, call
 from tests.etcd.differential.tolerated import Row
 from tests.etcd.differential.watches import Record, WatchStream
 from tests.etcd.differential.workload import Workload, operation_of
-from tests.kit.cluster import PATIENCE_SECONDS, Cluster, eventually
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, eventually
 from tests.kit.etcd_server import CHANNEL_OPTIONS, running_etcd
 from tests.kit.etcd_stub import EtcdStub
 
@@ -85,7 +85,7 @@ class Comparison:
             return DOCUMENTED
         expected = self._expected(request, actual)
         if getattr(request, "serializable", False):  # a follower may lag
-            deadline = time.monotonic() + PATIENCE_SECONDS
+            deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
             while _lags(expected, actual) and time.monotonic() < deadline:
                 actual = _result(node, request)
         if actual != expected:

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 import grpc
 
 from kvorum_proto import etcd_pb2 as etcd
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.etcd_stub import EtcdStub
 
 
@@ -25,8 +25,8 @@ def call(stub: EtcdStub, request: Any) -> Any:
     name = type(request).__name__.removesuffix("Request").replace("Compaction", "Compact")
     try:
         if isinstance(request, etcd.LeaseKeepAliveRequest):
-            (response,) = stub.LeaseKeepAlive(iter([request]), timeout=PATIENCE_SECONDS)
+            (response,) = stub.LeaseKeepAlive(iter([request]), timeout=WAIT_TIMEOUT_SECONDS)
             return response
-        return getattr(stub, name)(request, timeout=PATIENCE_SECONDS)
+        return getattr(stub, name)(request, timeout=WAIT_TIMEOUT_SECONDS)
     except grpc.RpcError as error:
         return Failed(error.code().name, error.details())

@@ -10,7 +10,7 @@ import grpc
 
 from kvorum_proto import etcd_pb2 as etcd
 from tests.etcd.differential.endpoint import Difference
-from tests.kit.cluster import PATIENCE_SECONDS
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.etcd_stub import EtcdStub
 
 
@@ -59,21 +59,23 @@ class WatchStream:
         record.
         """
         record = self.records[watch_id]
-        what = f"revision {revision} for {record.request}"
-        self._receive_until(lambda: record.is_canceled or record.revision >= revision, what)
+        description = f"revision {revision} for {record.request}"
+        self._receive_until(lambda: record.is_canceled or record.revision >= revision, description)
         if not record.is_canceled:
             cancel = etcd.WatchCancelRequest(watch_id=watch_id)
             self._requests.put(etcd.WatchRequest(cancel_request=cancel))
             self._receive_until(lambda: record.is_canceled, f"the end of {record.request}")
         return record
 
-    def _receive_until(self, condition: Callable[[], bool], what: str) -> None:
+    def _receive_until(self, condition: Callable[[], bool], description: str) -> None:
         while not condition():
             response = None
             with contextlib.suppress(queue.Empty):
-                response = self._responses.get(timeout=PATIENCE_SECONDS)
+                response = self._responses.get(timeout=WAIT_TIMEOUT_SECONDS)
             if not isinstance(response, etcd.WatchResponse):
-                raise Difference(f"{self._name} did not send {what}: {response or 'timeout'}")
+                raise Difference(
+                    f"{self._name} did not send {description}: {response or 'timeout'}"
+                )
             if response.created:
                 self._created.append(response)
             else:

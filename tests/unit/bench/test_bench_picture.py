@@ -42,13 +42,13 @@ CELLS = [
 ]
 
 
-def words(svg: str) -> list[str]:
+def text_labels(svg: str) -> list[str]:
     """Parse `svg`, which must be valid XML, and return its text elements."""
     return [str(one.text) for one in ElementTree.fromstring(svg).iter(f"{NAMESPACE}text")]
 
 
 def test_bar_chart_shows_every_system_and_its_median() -> None:
-    found = words(picture.draw_bars(CELLS, "a machine"))
+    found = text_labels(picture.draw_bars(CELLS, "a machine"))
     assert {"a machine", "put, 1 in flight", "get, 1 in flight", "cas, 256 in flight"} <= set(found)
     for number, system in enumerate(picture.SYSTEMS, 1):
         assert found.count(system) == 6
@@ -56,21 +56,21 @@ def test_bar_chart_shows_every_system_and_its_median() -> None:
 
 
 def test_latency_curves_cover_put_and_get() -> None:
-    found = words(picture.draw_curves(CELLS, "a machine"))
+    found = text_labels(picture.draw_curves(CELLS, "a machine"))
     assert {"put, p50 in ms", "put, p99 in ms", "get, p50 in ms", "get, p99 in ms"} <= set(found)
     assert found.count("redis") == 4
 
 
 def test_labels_do_not_overlap() -> None:
-    places = picture.spread_labels([50, 50, 40, 51, 90], 13)
-    assert places == [53, 66, 40, 79, 92]
+    positions = picture.spread_labels([50, 50, 40, 51, 90], 13)
+    assert positions == [53, 66, 40, 79, 92]
 
 
 @pytest.mark.parametrize("in_flight", [1, 1024])
 def test_charts_can_be_drawn_from_single_cell(in_flight: int, tmp_path: Path) -> None:
     picture.save(tmp_path / "new", [cell("kvorum", "put", in_flight, 500)], "a < b")
     for name in ("throughput.svg", "latencies.svg"):
-        assert "a < b" in words((tmp_path / "new" / name).read_text())
+        assert "a < b" in text_labels((tmp_path / "new" / name).read_text())
 
 
 def test_saved_results_produce_same_chart(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ from kvorum_cli.exits import Stop
 from kvorum_cli.guarded.held_command import run_while_held
 
 
-class Kept:
+class FakeLock:
     """A simulated lock that expires `ttl` seconds after the `loss` file was modified."""
 
     def __init__(self, ttl: float, loss: Path) -> None:
@@ -38,15 +38,15 @@ async def run(ttl: float, loss: str, command: list[str]) -> int:
     """Run `command` under the simulated lock and return its exit code."""
 
     @asynccontextmanager
-    async def take() -> AsyncIterator[Kept]:
+    async def take() -> AsyncIterator[FakeLock]:
         sys.stderr.write(f"{os.getpid()}\n")
         if loss == "taken":
             await asyncio.Event().wait()
-        yield Kept(ttl, Path(loss))
+        yield FakeLock(ttl, Path(loss))
         sys.stderr.write("lock released\n")
 
     return await run_while_held(
-        take(), command, name="the place", ttl=ttl, variables=lambda kept: {"TOKEN": "7"}
+        take(), command, name="the place", ttl=ttl, variables=lambda lock: {"TOKEN": "7"}
     )
 
 

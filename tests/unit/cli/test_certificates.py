@@ -21,7 +21,7 @@ from kvorum_proto.net.certificate_expiry import DAY_SECONDS
 from kvorum_proto.net.certificate_names import Names, node_host
 from kvorum_proto.net.tls import Tls, TlsFiles
 from tests.kit.cluster import UNREACHABLE
-from tests.kit.tls import shake_hands
+from tests.kit.tls import handshake
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
@@ -48,7 +48,7 @@ def directory(tmp_path: Path) -> Path:
 def test_client_and_node_verify_each_other(directory: Path, host: str) -> None:
     make_node(directory, "n1", ["db1.example.org", "10.0.0.7"])
     make_user(directory, "ann")
-    seen = shake_hands(tls_of(directory, "ann").client(), tls_of(directory, "n1").server(), host)
+    seen = handshake(tls_of(directory, "ann").client(), tls_of(directory, "n1").server(), host)
     assert seen.client == Names(user="ann")
     assert seen.node == Names(node="n1")
 
@@ -56,8 +56,8 @@ def test_client_and_node_verify_each_other(directory: Path, host: str) -> None:
 def test_nodes_authenticate_each_other(directory: Path) -> None:
     make_node(directory, "n1")
     make_node(directory, "N_2.b")
-    ends = tls_of(directory, "N_2.b").client(), tls_of(directory, "n1").server()
-    assert shake_hands(*ends, node_host("n1")).client == Names(node="N_2.b")
+    contexts = tls_of(directory, "N_2.b").client(), tls_of(directory, "n1").server()
+    assert handshake(*contexts, node_host("n1")).client == Names(node="N_2.b")
 
 
 def test_certificate_from_other_ca_is_rejected(directory: Path, tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ def test_certificate_from_other_ca_is_rejected(directory: Path, tmp_path: Path) 
     make_node(other, "n1")
     make_user(directory, "ann")
     with pytest.raises(ssl.SSLError):
-        shake_hands(tls_of(directory, "ann").client(), tls_of(other, "n1").server(), "localhost")
+        handshake(tls_of(directory, "ann").client(), tls_of(other, "n1").server(), "localhost")
 
 
 @pytest.mark.parametrize("name", ["../ann", "Zoë Quinn", "ann@example.org", ".."])
@@ -74,15 +74,15 @@ def test_user_files_stay_in_directory_for_any_name(directory: Path, name: str) -
     make_node(directory, "n1")
     files = make_user(directory, name).files
     assert files.certificate.resolve().parent == directory.resolve()
-    ends = tls_of(directory, files.stem).client(), tls_of(directory, "n1").server()
-    assert shake_hands(*ends, "localhost").client == Names(user=name)
+    contexts = tls_of(directory, files.stem).client(), tls_of(directory, "n1").server()
+    assert handshake(*contexts, "localhost").client == Names(user=name)
 
 
 def test_user_certificate_cannot_impersonate_node(directory: Path) -> None:
     make_user(directory, "ann")
     make_user(directory, "n1")
     with pytest.raises(ssl.SSLError):
-        shake_hands(
+        handshake(
             tls_of(directory, "ann").client(), tls_of(directory, "n1").server(), node_host("n1")
         )
 
@@ -169,11 +169,11 @@ def test_intermediate_ca_can_sign(tmp_path: Path) -> None:
     (directory / "ca.pem").write_bytes(pems[1] + pems[0])
     make_node(directory, "n1")
     make_user(directory, "ann")
-    ends = (
+    contexts = (
         tls_of(directory, "ann", root_directory / "ca.pem").client(),
         tls_of(directory, "n1", root_directory / "ca.pem").server(),
     )
-    assert shake_hands(*ends, "localhost").client == Names(user="ann")
+    assert handshake(*contexts, "localhost").client == Names(user="ann")
 
 
 @pytest.mark.parametrize(
@@ -227,15 +227,17 @@ def test_missing_or_invalid_ca_error_states_remedy(tmp_path: Path) -> None:
 def test_show_prints_identity_and_validity(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    made = make_node(directory, "n1", ["db1.example.org"], days=100)
+    created = make_node(directory, "n1", ["db1.example.org"], days=100)
     assert run(["cert", "show", str(directory / "n1.pem")]) == 0
     line = capsys.readouterr().out
-    assert line.startswith(f"node n1, valid until {made.certificate.ends:%Y-%m-%d} (100 days), for")
+    assert line.startswith(
+        f"node n1, valid until {created.certificate.ends:%Y-%m-%d} (100 days), for"
+    )
     assert "db1.example.org, localhost, 127.0.0.1, ::1; signed by kvorum-" in line
     assert run(["cert", "show", str(directory / "n1.pem"), "-o", "json"]) == 0
     (found,) = json.loads(capsys.readouterr().out)["certificates"]
     assert (found["kind"], found["name"], found["hosts"][0]) == ("node", "n1", "db1.example.org")
-    assert datetime.fromisoformat(found["ends"]) == made.certificate.ends
+    assert datetime.fromisoformat(found["ends"]) == created.certificate.ends
     assert run(["cert", "show", str(directory / "n1.key")]) == Exit.REFUSED
     assert "contains a key and no certificate" in capsys.readouterr().err
 
@@ -252,11 +254,11 @@ def test_browser_option_writes_pkcs12_bundle(
 ) -> None:
     option = ["--directory", str(directory)]
     assert run(["cert", "client", "ann", "--browser", *option, "-o", "json"]) == 0
-    made = json.loads(capsys.readouterr().out)
-    path = Path(made["browser"])
+    created = json.loads(capsys.readouterr().out)
+    path = Path(created["browser"])
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     key, certificate, _ = pkcs12.load_key_and_certificates(
-        path.read_bytes(), made["browser_password"].encode()
+        path.read_bytes(), created["browser_password"].encode()
     )
     assert key is not None
     assert certificate == read_certificates(directory / "ann.pem")[0]
@@ -269,11 +271,11 @@ def test_browser_option_writes_pkcs12_bundle(
 
 
 def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
-    ends = make_user(directory, "ann").certificate.ends.timestamp()
+    expires_at = make_user(directory, "ann").certificate.ends.timestamp()
     path = directory / "ann.pem"
 
     def warnings_at(days: int) -> list[str]:
-        found = own_certificate_problems(path, ends - days * DAY_SECONDS)
+        found = own_certificate_problems(path, expires_at - days * DAY_SECONDS)
         assert all("'kvorum cert client ann --force'" in problem.remedy for problem in found)
         return [f"{problem.severity}: {problem.text}" for problem in found]
 
@@ -281,14 +283,16 @@ def test_doctor_checks_client_certificate_expiry(directory: Path) -> None:
     assert warnings_at(20) == [f"warning: your certificate {path} expires in 20 days"]
     assert warnings_at(-1) == [f"critical: your certificate {path} has expired"]
     path.unlink()
-    assert "cannot read" in own_certificate_problems(path, ends)[0].text
+    assert "cannot read" in own_certificate_problems(path, expires_at)[0].text
 
 
 def test_doctor_with_24_hour_client_certificate_warns_only_when_overdue(directory: Path) -> None:
-    made = make_user(directory, "ann", days=1)
-    path, ends = made.files.certificate, made.certificate.ends.timestamp()
-    assert own_certificate_problems(path, ends - 8 * 3600) == []
-    assert own_certificate_problems(path, ends - 5 * 3600)[0].text.endswith("expires in 5 hours")
+    created = make_user(directory, "ann", days=1)
+    path, expires_at = created.files.certificate, created.certificate.ends.timestamp()
+    assert own_certificate_problems(path, expires_at - 8 * 3600) == []
+    assert own_certificate_problems(path, expires_at - 5 * 3600)[0].text.endswith(
+        "expires in 5 hours"
+    )
 
 
 def test_replacing_a_certificate_prints_the_old_serial(
@@ -313,8 +317,8 @@ def test_replacing_a_certificate_prints_the_old_serial(
 def test_revoke_with_invalid_arguments_fails_before_connecting(
     arguments: str, code: Exit, message: str, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    words = [word.format(directory) for word in arguments.split()]
-    assert run(["--endpoints", UNREACHABLE, "cert", "revoke", *words]) == code
+    argv = [word.format(directory) for word in arguments.split()]
+    assert run(["--endpoints", UNREACHABLE, "cert", "revoke", *argv]) == code
     assert message in capsys.readouterr().err
 
 
@@ -329,7 +333,7 @@ def test_output_shows_created_files_and_next_step(
     assert run(["cert", "client", "ann", *option]) == 0
     assert f"export KVORUM_TLS_KEY='{tmp_path}/my certs/ann.key'" in capsys.readouterr().out
     assert run(["cert", "client", "bob", *option, "-o", "json"]) == 0
-    made = json.loads(capsys.readouterr().out)
-    assert Path(made["certificate"]).read_bytes().startswith(b"-----BEGIN CERTIFICATE")
-    assert Path(made["key"]).exists()
-    assert made["ca"] == str(tmp_path / "my certs" / "ca.pem")
+    created = json.loads(capsys.readouterr().out)
+    assert Path(created["certificate"]).read_bytes().startswith(b"-----BEGIN CERTIFICATE")
+    assert Path(created["key"]).exists()
+    assert created["ca"] == str(tmp_path / "my certs" / "ca.pem")

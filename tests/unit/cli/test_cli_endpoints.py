@@ -22,7 +22,7 @@ from kvorum_cli.settings import Settings
 def test_given_endpoints_are_followed_by_current_members(
     typed: str, first: str, last: str, added: str
 ) -> None:
-    where = ClusterEndpoints(Settings(endpoints=typed))
-    where.learn(first.split())
-    where.learn(last.split())
-    assert where.variables["KVORUM_ENDPOINTS"] == typed + added
+    endpoints = ClusterEndpoints(Settings(endpoints=typed))
+    endpoints.learn(first.split())
+    endpoints.learn(last.split())
+    assert endpoints.variables["KVORUM_ENDPOINTS"] == typed + added

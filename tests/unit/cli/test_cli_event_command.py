@@ -25,7 +25,7 @@ async def run():
 
 asyncio.run(run())
 """
-LATE = f"""
+LATE_SIGNAL_SCRIPT = f"""
 import asyncio, os, signal
 from {event_command.__name__} import EventCommand
 
@@ -44,10 +44,10 @@ async def run():
 asyncio.run(run())
 """
 """A program that receives SIGTERM just as its command exits, then waits for another event."""
-PATIENCE_SECONDS = 30.0
-STORM = "echo begun; for _ in $(seq 300); do sleep 100 & done; wait"
+WAIT_TIMEOUT_SECONDS = 30.0
+FORKING_COMMAND = "echo begun; for _ in $(seq 300); do sleep 100 & done; wait"
 """A command that keeps starting child processes."""
-STUBBORN = "trap '' TERM; echo begun; exec sleep 1000"
+SIGTERM_IGNORING_COMMAND = "trap '' TERM; echo begun; exec sleep 1000"
 
 
 @contextmanager
@@ -66,9 +66,9 @@ def running(command: str) -> Iterator[subprocess.Popen[str]]:
 @pytest.mark.parametrize(
     "command",
     [
-        STORM,
-        f'sh -c "{STUBBORN}"; true',
-        f'(sh -c "{STUBBORN}" &); sleep 1000',
+        FORKING_COMMAND,
+        f'sh -c "{SIGTERM_IGNORING_COMMAND}"; true',
+        f'(sh -c "{SIGTERM_IGNORING_COMMAND}" &); sleep 1000',
     ],
 )
 @pytest.mark.slow
@@ -77,12 +77,14 @@ def test_sigterm_leaves_no_command_process_running(command: str) -> None:
         process.terminate()
         assert process.wait() == -signal.SIGTERM
         assert process.stdout is not None
-        assert select.select([process.stdout], [], [], PATIENCE_SECONDS)[0], (
+        assert select.select([process.stdout], [], [], WAIT_TIMEOUT_SECONDS)[0], (
             "the pipe is still open"
         )
         assert process.stdout.read() == ""
 
 
 def test_signal_at_command_exit_is_not_lost() -> None:
-    done = subprocess.run([sys.executable, "-c", LATE], check=False, timeout=PATIENCE_SECONDS)
+    done = subprocess.run(
+        [sys.executable, "-c", LATE_SIGNAL_SCRIPT], check=False, timeout=WAIT_TIMEOUT_SECONDS
+    )
     assert done.returncode == -signal.SIGTERM

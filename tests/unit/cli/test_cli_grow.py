@@ -25,8 +25,8 @@ def spread(*voters: str, settled: bool = True) -> Membership:
 
 
 def test_grow_completes_when_partitions_are_balanced() -> None:
-    coming = Membership(MEMBERS, (ExpectedMember("n3", "127.0.0.1:3"),), (CATALOG,))
-    assert remaining_to_rebalance(coming) == "n3 to join"
+    joining = Membership(MEMBERS, (ExpectedMember("n3", "127.0.0.1:3"),), (CATALOG,))
+    assert remaining_to_rebalance(joining) == "n3 to join"
     assert remaining_to_rebalance(spread("n1", settled=False)) == "1 of 2 groups to change"
     assert remaining_to_rebalance(spread("n1", "n1")) == "partitions to move"
     assert remaining_to_rebalance(spread("n1", "n1", "n2")) == ""

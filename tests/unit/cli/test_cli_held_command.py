@@ -243,9 +243,9 @@ def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
         renewed.touch()
         os.utime(renewed, (long_ago, long_ago))
         renewed.rename(loss)
-        output, notes = process.communicate(timeout=TIMEOUT_SECONDS)
+        output, stderr = process.communicate(timeout=TIMEOUT_SECONDS)
     assert (process.returncode, output) == (Exit.LOST, "term\n")
-    assert "the place could not be renewed: the command is stopped\n" in notes
+    assert "the place could not be renewed: the command is stopped\n" in stderr
 
 
 @pytest.mark.slow
@@ -275,9 +275,9 @@ def test_command_is_killed_when_holder_is_paused() -> None:
         os.kill(pid, signal.SIGSTOP)
         expect_gone(left)
         os.kill(pid, signal.SIGCONT)
-        _, notes = process.communicate(timeout=TIMEOUT_SECONDS)
+        _, stderr = process.communicate(timeout=TIMEOUT_SECONDS)
     assert process.returncode == Exit.LOST
-    assert "the place was lost while this process was paused\n" in notes
+    assert "the place was lost while this process was paused\n" in stderr
 
 
 def test_killed_watchdog_is_restarted() -> None:

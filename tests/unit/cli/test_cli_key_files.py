@@ -12,16 +12,18 @@ from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
 from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, EntryReader, export_line
 from kvorum_cli.commands.new_file import new_file
 
-GOOD = '{"key": "a", "value": "1"}\n'
+VALID_LINE = '{"key": "a", "value": "1"}\n'
 ENTRIES = [Entry("größe".encode(), b"\xff"), Entry(b"empty", b"")]
-OURS = [
+EXPORTED_ENTRIES = [
     {"key": "größe", "value": "/w==", "value_encoding": "base64"},
     {"value": "", "key": "empty"},
 ]
 DOCUMENTS = {
-    "export": OURS,
-    "array": [OURS],
-    "scan": [{"items": [{"version": 1, "lease": 0, **one} for one in OURS], "count": 2}],
+    "export": EXPORTED_ENTRIES,
+    "array": [EXPORTED_ENTRIES],
+    "scan": [
+        {"items": [{"version": 1, "lease": 0, **one} for one in EXPORTED_ENTRIES], "count": 2}
+    ],
     "etcd": [
         {
             "header": {"revision": 3},
@@ -62,7 +64,7 @@ def test_export_lines_are_printable_ascii_and_read_back() -> None:
 
 
 def test_chunk_boundary_may_fall_anywhere() -> None:
-    text = json.dumps({"count": 12345, "items": OURS}, ensure_ascii=False)
+    text = json.dumps({"count": 12345, "items": EXPORTED_ENTRIES}, ensure_ascii=False)
     for shift in range(len(text) + 5):
         assert read((" " * (CHUNK_BYTES - shift) + text).encode()) == ENTRIES
 
@@ -70,9 +72,9 @@ def test_chunk_boundary_may_fall_anywhere() -> None:
 @pytest.mark.parametrize(
     ("bad", "message"),
     [
-        ('{"key": "b", "value": "1"\n' + GOOD, "expecting ',' delimiter"),
+        ('{"key": "b", "value": "1"\n' + VALID_LINE, "expecting ',' delimiter"),
         ('{"key": "b", "val', "unterminated string"),
-        ('{"items": [' + GOOD.strip(), "truncated"),
+        ('{"items": [' + VALID_LINE.strip(), "truncated"),
         ('{"key": "b"}', 'no field "value"'),
         ('{"key": "b", "value": 5}', "must be a string"),
         ('{"key": "b", "value": "M\udcfcller"}', "save the file as UTF-8"),
@@ -90,13 +92,13 @@ def test_chunk_boundary_may_fall_anywhere() -> None:
 )
 def test_invalid_entry_is_reported_with_its_line(bad: str, message: str) -> None:
     with pytest.raises(InputError, match=message) as raised:
-        read((GOOD + "\r\n" + bad).encode(errors="surrogateescape"))
+        read((VALID_LINE + "\r\n" + bad).encode(errors="surrogateescape"))
     assert raised.value.line == 3
 
 
 def test_truncated_utf16_and_gzip_are_rejected() -> None:
     with pytest.raises(InputError, match="not valid UTF-16"):
-        read(GOOD.encode("utf-16")[:-1])
+        read(VALID_LINE.encode("utf-16")[:-1])
     with pytest.raises(InputError, match="gunzip"):
         read(b"\x1f\x8b\x08")
 

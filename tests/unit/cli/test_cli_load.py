@@ -21,7 +21,7 @@ def plan(operation: str) -> Plan:
     )
 
 
-def supply(operation: str, count: int) -> list[partial[object]]:
+def first_calls(operation: str, count: int) -> list[partial[object]]:
     """Return the first `count` calls of a plan without executing them."""
     taken = list(islice(calls_of(plan(operation), AsyncClient(), KEYS), count))
     assert all(isinstance(call, partial) for call in taken)
@@ -29,17 +29,17 @@ def supply(operation: str, count: int) -> list[partial[object]]:
 
 
 def test_puts_cycle_through_all_keys() -> None:
-    calls = supply("put", 7)
+    calls = first_calls("put", 7)
     assert [call.args[0] for call in calls] == [*KEYS, *KEYS, b"a"]
     assert {len(call.args[1]) for call in calls} == {16}
 
 
 def test_gets_pass_only_a_key() -> None:
-    assert [call.args for call in supply("get", 4)] == [(b"a",), (b"b",), (b"c",), (b"a",)]
+    assert [call.args for call in first_calls("get", 4)] == [(b"a",), (b"b",), (b"c",), (b"a",)]
 
 
 def test_mixed_load_reads_and_writes_all_keys_evenly() -> None:
-    calls = supply("mixed", 8000)
+    calls = first_calls("mixed", 8000)
     gets = [call.args[0] for call in calls if len(call.args) == 1]
     puts = [call.args[0] for call in calls if len(call.args) == 2]
     assert 3500 < len(gets) < 4500

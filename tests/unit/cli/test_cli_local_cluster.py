@@ -174,11 +174,11 @@ def test_reused_pid_is_never_signaled(tmp_path: Path) -> None:
 def test_node_counts_as_running_immediately_after_start(tmp_path: Path) -> None:
     """The process list may not show the node's command line yet."""
 
-    class Nameless(LocalCluster):
+    class SleepingCluster(LocalCluster):
         def command_of(self, node: LocalNode) -> list[str]:
             return [sys.executable, "-c", "import signal; signal.pause()"]
 
-    cluster = Nameless(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
+    cluster = SleepingCluster(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
     cluster.start(cluster.manifest.nodes)
     assert cluster.running() == list(cluster.manifest.nodes)
     assert asyncio.run(cluster.stop()) == []
@@ -242,11 +242,11 @@ def test_starting_cluster_counts_as_existing(tmp_path: Path) -> None:
 
 def test_directory_lock_is_exclusive(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    with lock_directory(data) as turn, ThreadPoolExecutor() as others:
+    with lock_directory(data) as lock, ThreadPoolExecutor() as others:
         other = others.submit(lock_directory, data)
         assert not other.done()
         (data / "seen").touch()
-        turn.close()
+        lock.close()
         other.result().close()
     assert (data / "seen").exists()
     lock_directory(tmp_path / "new").close()
@@ -257,11 +257,11 @@ def test_directory_lock_is_exclusive(tmp_path: Path) -> None:
 def test_node_exiting_with_zero_counts_as_removed(
     tmp_path: Path, code: int, has_left: bool
 ) -> None:
-    class Brief(LocalCluster):
+    class ExitingCluster(LocalCluster):
         def command_of(self, node: LocalNode) -> list[str]:
             return [sys.executable, "-c", f"raise SystemExit({code})"]
 
-    cluster = Brief(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
+    cluster = ExitingCluster(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
     cluster.start(cluster.manifest.nodes)
     while cluster.running():
         pass
@@ -361,7 +361,7 @@ def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("log", "words"),
+    ("log", "expected"),
     [
         (b"", ""),
         (b"first\nlast words  \n\n", "last words"),
@@ -369,11 +369,13 @@ def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
         (b"x" * 9000, "x" * LOG_LINE_LENGTH_MAX),
     ],
 )
-def test_last_log_line_is_sanitized_and_truncated(tmp_path: Path, log: bytes, words: str) -> None:
+def test_last_log_line_is_sanitized_and_truncated(
+    tmp_path: Path, log: bytes, expected: str
+) -> None:
     cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
     assert cluster.last_log_line("n1") == ""
     cluster.log_of("n1").write_bytes(log)
-    assert cluster.last_log_line("n1") == words
+    assert cluster.last_log_line("n1") == expected
 
 
 def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:

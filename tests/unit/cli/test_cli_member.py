@@ -54,9 +54,9 @@ def test_table_shows_voters_learners_and_pending_changes(
 def test_table_with_several_partitions_shows_partition_counts(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    away = dataclasses.replace(N3, learner=False, draining=True, zone="b", weight=2)
+    draining = dataclasses.replace(N3, learner=False, draining=True, zone="b", weight=2)
     groups = tuple(GroupMembers(group, ("n1",), (), True) for group in (0, 1, 2))
-    views = member_views(Membership((N1, away), (), groups), ClusterStatus((), ()))
+    views = member_views(Membership((N1, draining), (), groups), ClusterStatus((), ()))
     print_renderables(console(None), member_table(views))
     lines = [line.split() for line in capsys.readouterr().out.splitlines()]
     assert lines[0][2:7] == ["ROLE", "ZONE", "WEIGHT", "PARTITIONS", "LAG"]

@@ -24,7 +24,7 @@ def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:
     table = []
     for number in range(partitions):
         tokens = TokenRange.of_partition(number, partitions)
-        replicas = tuple(members[(number + place) % nodes].address for place in (0, 1))
+        replicas = tuple(members[(number + offset) % nodes].address for offset in (0, 1))
         table.append(Partition(number + 1, tokens.first, tokens.last, replicas[0], replicas))
     old = replace(NODE, members=members, groups=(CATALOG,))
     new = replace(old, groups=(replace(CATALOG, applied=5),), partitions=tuple(table))
@@ -76,12 +76,12 @@ def test_ring_formats_as_json() -> None:
 
 @pytest.mark.parametrize("partitions", [1, 16, 64, 1024])
 def test_svg_has_one_arc_per_replica(partitions: int) -> None:
-    picture = ElementTree.fromstring(draw(view_of(partitions)))
-    paths = list(picture.iter("{http://www.w3.org/2000/svg}path"))
+    svg = ElementTree.fromstring(draw(view_of(partitions)))
+    paths = list(svg.iter("{http://www.w3.org/2000/svg}path"))
     assert len(paths) == 2 * partitions
     for path in paths:
         x, y = map(float, re.findall(r"[\d.]+", path.attrib["d"])[:2])
-        assert 0 < x < float(picture.attrib["width"])
-        assert 0 < y < float(picture.attrib["height"])
-    words = [one.text for one in picture.iter("{http://www.w3.org/2000/svg}title")]
-    assert "partition 1: leader n0, replicas n0 n1" in words
+        assert 0 < x < float(svg.attrib["width"])
+        assert 0 < y < float(svg.attrib["height"])
+    titles = [one.text for one in svg.iter("{http://www.w3.org/2000/svg}title")]
+    assert "partition 1: leader n0, replicas n0 n1" in titles

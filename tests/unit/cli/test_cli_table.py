@@ -113,10 +113,10 @@ def test_piped_table_is_plain_and_not_truncated(capsys: pytest.CaptureFixture[st
     broken = NodeView("n2", "127.0.0.1:7401", None, "x" * 200)
     print_renderables(console(None), node_table([view(CATALOG, DATA), broken]))
     lines = capsys.readouterr().out.splitlines()
-    words = [" ".join(line.split()) for line in lines]
-    assert words[0] == "NODE ADDRESS ROLE TERM COMMIT APPLIED LAG DISK STATE"
-    assert words[1] == "n1 127.0.0.1:7400 leader 2 18 18 - 1.2 MB healthy"
-    assert words[2].endswith("x" * 200)
+    normalized = [" ".join(line.split()) for line in lines]
+    assert normalized[0] == "NODE ADDRESS ROLE TERM COMMIT APPLIED LAG DISK STATE"
+    assert normalized[1] == "n1 127.0.0.1:7400 leader 2 18 18 - 1.2 MB healthy"
+    assert normalized[2].endswith("x" * 200)
     assert not any("\x1b" in line or line != line.rstrip() for line in lines)
 
 

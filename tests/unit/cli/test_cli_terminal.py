@@ -18,11 +18,11 @@ import pytest
 from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.guarded.watchdog import groups_below
 
-PATIENCE_SECONDS = 30.0
+WAIT_TIMEOUT_SECONDS = 30.0
 PROMPT = "ready> "
 HELD = f"{sys.executable} -m tests.unit.cli.held_program 1000 never --"
 """The prefix that runs a command under a simulated lock."""
-BRIEFLY_HELD = f"{sys.executable} -m tests.unit.cli.held_program 2 never --"
+SHORT_TTL_HOLDER = f"{sys.executable} -m tests.unit.cli.held_program 2 never --"
 
 
 class Shell:
@@ -37,7 +37,7 @@ class Shell:
             start_new_session=True,
             env={**os.environ, "PS1": PROMPT, "ENV": ""},
         )
-        self._shown = ""
+        self._output = ""
         self.expect(PROMPT)
 
     def type(self, text: str) -> None:
@@ -46,19 +46,19 @@ class Shell:
 
     def expect(self, pattern: str) -> str:
         """Wait for `pattern`, then consume and return the output through the match."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
-        while not (match := re.search(pattern, self._shown)):
-            assert time.monotonic() < deadline, f"no {pattern!r} in {self._shown!r}"
+        deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
+        while not (match := re.search(pattern, self._output)):
+            assert time.monotonic() < deadline, f"no {pattern!r} in {self._output!r}"
             if select.select([self._keyboard], [], [], 0.1)[0]:
-                self._shown += os.read(self._keyboard, 4096).decode(errors="replace")
-        shown, self._shown = self._shown[: match.end()], self._shown[match.end() :]
+                self._output += os.read(self._keyboard, 4096).decode(errors="replace")
+        shown, self._output = self._output[: match.end()], self._output[match.end() :]
         return shown
 
     def close(self) -> None:
         """Hang up the terminal. Repeated calls have no effect."""
         if self._process.poll() is None:
             self._process.kill()
-            self._process.wait(PATIENCE_SECONDS)
+            self._process.wait(WAIT_TIMEOUT_SECONDS)
             os.close(self._keyboard)
             os.close(self._screen)
 
@@ -117,7 +117,7 @@ def test_ctrl_z_suspends_and_fg_resumes(shell: Shell) -> None:
 
 
 def test_command_suspended_beyond_ttl_is_killed(shell: Shell) -> None:
-    shell.type(f"{BRIEFLY_HELD} sh -c 'echo pid $$.; read line'")
+    shell.type(f"{SHORT_TTL_HOLDER} sh -c 'echo pid $$.; read line'")
     pid = re.findall(r"pid (\d+)\.", shell.expect(r"pid \d+\."))[0]
     shell.type(CTRL_Z)
     shell.expect("Stopped")
@@ -147,7 +147,7 @@ def test_command_finishes_after_terminal_hangup(shell: Shell, tmp_path: Path) ->
     shell.expect(r"begun\r\n")
     shell.close()
     gate.touch()
-    deadline = time.monotonic() + PATIENCE_SECONDS
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while not (done.exists() and done.read_text()):
         assert time.monotonic() < deadline, "the program hangs on a closed terminal"
     assert done.read_text() == "0\n"

@@ -15,8 +15,8 @@ PENDING = TransactionInfo("ab" * 16 + "-3-9000", "pending", 1.4, 3, (2, 4), 5, 3
 
 
 def test_transaction_reports_from_groups_are_merged() -> None:
-    there = wire.TransactionInfo(transaction=IDENTITY, age_ms=1400, locks=2)
-    one, other = (described(there, group, 5400) for group in (2, 4))
+    reported = wire.TransactionInfo(transaction=IDENTITY, age_ms=1400, locks=2)
+    one, other = (described(reported, group, 5400) for group in (2, 4))
     assert joined(one, replace(other, locks=3)) == PENDING
     here = wire.TransactionInfo(
         transaction=IDENTITY, outcome=wire.COMMITTED, age_ms=100, participants=[4]
@@ -27,7 +27,7 @@ def test_transaction_reports_from_groups_are_merged() -> None:
 
 
 @pytest.mark.parametrize(
-    ("info", "words"),
+    ("info", "expected"),
     [
         (PENDING, "its client commits within 3.6 s, or it is aborted"),
         (
@@ -38,10 +38,10 @@ def test_transaction_reports_from_groups_are_merged() -> None:
         (replace(PENDING, outcome="aborted", groups=(2,)), "group 2 will unlock"),
     ],
 )
-def test_next_step_describes_transaction_state(info: TransactionInfo, words: str) -> None:
-    assert next_step(info) == words
+def test_next_step_describes_transaction_state(info: TransactionInfo, expected: str) -> None:
+    assert next_step(info) == expected
     assert transaction_row(info) == (
-        "abababababab", info.outcome, "1.4 s", "5", " ".join(map(str, info.groups)), words
+        "abababababab", info.outcome, "1.4 s", "5", " ".join(map(str, info.groups)), expected
     )  # fmt: skip
 
 

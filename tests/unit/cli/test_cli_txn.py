@@ -35,7 +35,7 @@ PROGRAM = parse(
     """
 )
 ITEM = Item(b"b", b"tab\there", 2, 3, 2)
-ANSWER = TxnResult(
+RESULT = TxnResult(
     True,
     9,
     (
@@ -54,7 +54,7 @@ ANSWER = TxnResult(
 
 
 def test_result_formats_as_text() -> None:
-    assert list(result_lines(PROGRAM, ANSWER)) == [
+    assert list(result_lines(PROGRAM, RESULT)) == [
         "then, revision 9",
         "  put a",
         "  get b: tab\\there",
@@ -88,7 +88,7 @@ def test_invalid_utf8_is_kept_with_warning(capsys: pytest.CaptureFixture[str]) -
 
 
 def test_result_formats_as_json() -> None:
-    answer = json.loads(json.dumps(json_result(PROGRAM, ANSWER)))
+    answer = json.loads(json.dumps(json_result(PROGRAM, RESULT)))
     assert (answer["succeeded"], answer["revision"]) == (True, 9)
     assert [result["operation"] for result in answer["results"]] == [
         describe(operation).split()[0] for operation in PROGRAM.then

@@ -56,7 +56,7 @@ def condition(line: str) -> Compare:
 
 
 @pytest.mark.parametrize(
-    ("line", "meaning"),
+    ("line", "expected"),
     [
         ("put a 1", Put(b"a", b"1")),
         ('put "a b" "say \\"hi\\""', Put(b"a b", b'say "hi"')),
@@ -80,12 +80,12 @@ def condition(line: str) -> Compare:
         ("incr a max 5", Increment(b"a", 1, None, 5)),
     ],
 )  # fmt: skip
-def test_operation_is_parsed(line: str, meaning: Operation) -> None:
-    assert operation(line) == meaning
+def test_operation_is_parsed(line: str, expected: Operation) -> None:
+    assert operation(line) == expected
 
 
 @pytest.mark.parametrize(
-    ("line", "meaning"),
+    ("line", "expected"),
     [
         ("value a = 1", AsyncClient.value("a") == "1"),
         ('value a != ""', AsyncClient.value("a") != ""),
@@ -96,8 +96,8 @@ def test_operation_is_parsed(line: str, meaning: Operation) -> None:
         ("exists a", AsyncClient.version("a") > 0),
     ],
 )
-def test_condition_is_parsed(line: str, meaning: Compare) -> None:
-    assert condition(line).message == meaning.message
+def test_condition_is_parsed(line: str, expected: Compare) -> None:
+    assert condition(line).message == expected.message
 
 
 def test_nested_txn_is_parsed() -> None:

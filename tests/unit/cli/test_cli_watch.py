@@ -12,15 +12,15 @@ CREATE = Event("put", b"\xff", b"", 6, None, create_revision=6, version=1)
 
 
 @pytest.mark.parametrize(
-    ("event", "alone", "with_previous"),
+    ("event", "without_previous", "with_previous"),
     [
         (PUT, r"4	put	a	new\n", r"4	put	a	new\n	old"),
         (DELETE, "5	delete	a", "5	delete	a"),
         (CREATE, r"6	put	\xff", r"6	put	\xff"),
     ],
 )
-def test_event_formats_as_line(event: Event, alone: str, with_previous: str) -> None:
-    assert text_event(event, previous=False) == alone
+def test_event_formats_as_line(event: Event, without_previous: str, with_previous: str) -> None:
+    assert text_event(event, previous=False) == without_previous
     assert text_event(event, previous=True) == with_previous
 
 

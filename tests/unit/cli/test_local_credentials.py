@@ -13,7 +13,7 @@ from kvorum_cli.local.credentials import ADMIN, certify, files_of_node, files_of
 from kvorum_cli.local.supervisor import json_cluster
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.net.tls import Tls, TlsFiles
-from tests.kit.tls import shake_hands
+from tests.kit.tls import handshake
 
 
 def contents(directory: Path) -> dict[str, bytes]:
@@ -38,7 +38,7 @@ def test_missing_certificates_are_created_and_existing_ones_kept(
         Tls(TlsFiles(str(files.ca), str(files.certificate), str(files.key)))
         for files in (user, node)
     )
-    assert shake_hands(client.client(), server.server(), "127.0.0.1").client == Names(user="ann")
+    assert handshake(client.client(), server.server(), "127.0.0.1").client == Names(user="ann")
 
 
 def test_expiring_certificate_is_renewed(tmp_path: Path) -> None:

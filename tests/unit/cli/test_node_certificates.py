@@ -15,10 +15,10 @@ def certificates(node: Made, ca: Path) -> Certificates:
 
 def test_validity_is_that_of_certificate_and_ca(tmp_path: Path) -> None:
     ca = make_ca(tmp_path, days=100).certificate
-    made = make_node(tmp_path, "n1", days=10)
-    times = (made.certificate.begins, made.certificate.ends, ca.begins, ca.ends)
-    expected = Validity(made.certificate.serial, *(time.timestamp() for time in times))
-    assert certificates(made, made.files.ca).validity() == expected
+    created = make_node(tmp_path, "n1", days=10)
+    times = (created.certificate.begins, created.certificate.ends, ca.begins, ca.ends)
+    expected = Validity(created.certificate.serial, *(time.timestamp() for time in times))
+    assert certificates(created, created.files.ca).validity() == expected
 
 
 def test_validity_during_half_finished_renewal_is_that_of_certificate_in_use(

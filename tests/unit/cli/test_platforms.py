@@ -21,7 +21,7 @@ from kvorum_proto.wire.stream import KEEPALIVE, dial
 from kvorum_server.storage.filedisk import make_durably
 from tests.kit.local_node import local_node
 
-LIKE_WINDOWS = """
+IMITATE_WINDOWS_SCRIPT = """
 import asyncio, os, signal, socket, sys, time
 import click, rich.console  # on Windows, these libraries load its DLLs
 
@@ -70,7 +70,7 @@ async def test_library_and_cli_run_without_unix_features(tmp_path: Path) -> None
     async with local_node(tmp_path / "node") as node:
         done = await asyncio.to_thread(
             subprocess.run,
-            [sys.executable, "-c", LIKE_WINDOWS, *EXIT_CODES_ON_WINDOWS, "doctor"],
+            [sys.executable, "-c", IMITATE_WINDOWS_SCRIPT, *EXIT_CODES_ON_WINDOWS, "doctor"],
             env={**os.environ, "KVORUM_ENDPOINTS": node.config.listen, "USERNAME": "ann"},
             cwd=tmp_path,
             capture_output=True,

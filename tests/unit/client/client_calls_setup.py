@@ -61,7 +61,7 @@ class Context:
         self.takes_replies.set()
         self.fails_to_write = False
         self._frames = list(frames)
-        self._leaves = leaves
+        self._disconnects = leaves
 
     def send(self, frame: bytes) -> None:
         """Queue another frame from the client."""
@@ -69,7 +69,7 @@ class Context:
 
     async def read(self) -> object:
         await asyncio.sleep(0)
-        while not self._frames and not self._leaves:
+        while not self._frames and not self._disconnects:
             await asyncio.sleep(0)
         return self._frames.pop(0) if self._frames else None
 
@@ -94,7 +94,7 @@ class Node:
         self.failures: list[BaseException] = []
         self.is_flooded = False
         self.hello = HELLO
-        self.answer: Callable[[Event], Reply | None] = answered
+        self.answer: Callable[[Event], Reply | None] = default_reply
         streams = ClientStreams(
             config=config or Config(),
             post=self.post,
@@ -112,18 +112,18 @@ class Node:
             asyncio.get_running_loop().call_soon(self.sessions.deliver, reply)
 
 
-def answered(event: Event) -> Reply | None:
+def default_reply(event: Event) -> Reply | None:
     if isinstance(event, Proposed | Queried):
         results = [OK] * len(event.ids)
         return Reply(event.connection, event.group, list(event.ids), results, 3, 100, 2)
     return None
 
 
-def frame(*submissions: wire.Submission, hello: bool = True, **greeting: object) -> bytes:
+def frame(*submissions: wire.Submission, hello: bool = True, **hello_fields: object) -> bytes:
     """Return a frame with commands for group 1 and request IDs starting at 1."""
     ids = range(1, len(submissions) + 1)
     proposals = [Proposal(group=1, ids=ids, commands=encoded(*submissions))] if submissions else []
-    fields = {"wire_version": WIRE_VERSION, **greeting}
+    fields = {"wire_version": WIRE_VERSION, **hello_fields}
     return ClientFrame(
         hello=ClientHello(**fields) if hello else None,  # type: ignore[arg-type]
         proposals=proposals,

@@ -38,14 +38,14 @@ class QueueStream:
         self._node = node
         self._method = method
         self.to_client: asyncio.Queue[bytes | None] = asyncio.Queue()
-        self.greeted = False
+        self.hello_sent = False
 
     async def write(self, frame: bytes) -> None:
         """Deliver a frame to the node, which handles it immediately."""
-        if not self.greeted:
+        if not self.hello_sent:
             if self._node.login_error:
                 raise StreamBroken(self._node.login_error, "UNAUTHENTICATED")
-            self.greeted = True
+            self.hello_sent = True
             self.to_client.put_nowait(ServerFrame(hello=self._node.hello).SerializeToString())
         elif self._method == "KV/Watch":
             self._node.watched(self, WatchFrame.FromString(frame))
@@ -76,9 +76,9 @@ class Node:
                 version=1,
                 partitions=[
                     Partition(
-                        group=group, token_first=step * place, token_last=step * (place + 1) - 1
+                        group=group, token_first=step * index, token_last=step * (index + 1) - 1
                     )
-                    for place, group in enumerate(GROUPS[:partitions])
+                    for index, group in enumerate(GROUPS[:partitions])
                 ],
             ),
         )
@@ -93,7 +93,7 @@ class Node:
         """If true, every query fails because a transaction holds a lock."""
         self.watches: dict[int, QueueStream] = {}
         self.groups: dict[int, int] = {}
-        self.begins: list[int] = []
+        self.start_revisions: list[int] = []
 
     def connect(self, address: str, method: str) -> QueueStream:
         """Return an in-memory stream instead of a network connection."""
@@ -117,12 +117,14 @@ class Node:
         for create in frame.created:
             self.watches[create.watch] = stream
             self.groups[create.watch] = create.group
-            self.begins.append(create.from_revision)
+            self.start_revisions.append(create.from_revision)
         for number in frame.cancelled:
             self.watches.pop(number, None)
         for group in frame.progress:
-            mark = WatchProgress(group=group, revision=self.revision, newest_watch=len(self.begins))
-            stream.to_client.put_nowait(WatchedFrame(progress=[mark]).SerializeToString())
+            progress = WatchProgress(
+                group=group, revision=self.revision, newest_watch=len(self.start_revisions)
+            )
+            stream.to_client.put_nowait(WatchedFrame(progress=[progress]).SerializeToString())
 
     def send_events(self, *events: WatchEvent, group: int = 1) -> None:
         """Send `events` to all watches of `group`."""

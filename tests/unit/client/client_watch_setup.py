@@ -52,11 +52,11 @@ def create(
 
 
 @dataclass
-class Served:
+class ServedWatch:
     """A watch on a node, with the position of the next history event to examine."""
 
     create: WatchCreate
-    place: int
+    position: int
 
 
 @dataclass
@@ -66,7 +66,7 @@ class Node:
     link: Link | None = None
     applied: int = 0
     """The number of history events that the node has applied."""
-    served: dict[int, Served] = field(default_factory=dict)
+    served: dict[int, ServedWatch] = field(default_factory=dict)
     newest: int = 0
     is_busy: bool = False
     """If true, the node rejects new watches."""
@@ -93,7 +93,7 @@ class Node:
                 if self.is_busy:
                     self.refused.append(created.watch)
                 else:
-                    self.served[created.watch] = Served(created, 0)
+                    self.served[created.watch] = ServedWatch(created, 0)
             for number in frame.cancelled:
                 self.served.pop(number, None)
             self.due |= set(frame.progress)
@@ -124,10 +124,10 @@ class Setup:
         for link in self.watches.links_to_open():
             self._renew(link)
 
-    def read_one(self, reader: Reader, taking: int = 1) -> Event | None:
-        """Return the next event, first taking up to `taking` events if none is ready."""
+    def read_one(self, reader: Reader, batch_size: int = 1) -> Event | None:
+        """Return the next event, first taking up to `batch_size` events if none is ready."""
         event = reader.read()
-        if event is None and self.watches.take(reader, taking):
+        if event is None and self.watches.take(reader, batch_size):
             event = reader.read()
         return event
 
@@ -172,13 +172,13 @@ class Setup:
         node.listen()
         frame = WatchedFrame()
         for number, served in node.served.items():
-            end = min(node.applied, served.place + events_max)
+            end = min(node.applied, served.position + events_max)
             matching = [
                 one
-                for group, one in self.history[served.place : end]
-                if group == served.create.group and wants(served.create, one)
+                for group, one in self.history[served.position : end]
+                if group == served.create.group and matches_watch(served.create, one)
             ]
-            served.place = end
+            served.position = end
             if matching:
                 frame.events.add(watch=number, events=matching)
         for group in node.due:
@@ -194,11 +194,19 @@ class Setup:
 
     def _reached(self, node: Node, group: int) -> int:
         """Return the revision up to which all watches of `group` have been served."""
-        places = [one.place for one in node.served.values() if one.create.group == group]
-        place = min(places, default=node.applied)
-        left = [one.item.mod_revision for of, one in self.history[place:] if of == group]
-        had = [one.item.mod_revision for of, one in self.history[:place] if of == group]
-        return left[0] - 1 if left else max(had, default=1)
+        positions = [one.position for one in node.served.values() if one.create.group == group]
+        position = min(positions, default=node.applied)
+        pending_revisions = [
+            one.item.mod_revision
+            for event_group, one in self.history[position:]
+            if event_group == group
+        ]
+        served_revisions = [
+            one.item.mod_revision
+            for event_group, one in self.history[:position]
+            if event_group == group
+        ]
+        return pending_revisions[0] - 1 if pending_revisions else max(served_revisions, default=1)
 
     def arrive(self, address: str) -> None:
         """Deliver a node's next frame to the client."""
@@ -261,7 +269,7 @@ class Setup:
         return [feed.carrier.link.address if feed.carrier else "" for feed in reader.feeds]
 
 
-def wants(created: WatchCreate, matching: WatchEvent) -> bool:
+def matches_watch(created: WatchCreate, matching: WatchEvent) -> bool:
     """Return whether the event `matching` matches the watch `created`."""
     key = matching.item.key
     in_range = key == created.key or (created.range_end == ALL and key >= created.key)

@@ -35,7 +35,7 @@ def _operations(code: CodeType) -> dict[int, str]:
 class Interrupt:
     """A context manager that calls a handler at this thread's `number`-th interruption point.
 
-    `place` records that point. With `twice`, a TimeoutError is also raised at the next point.
+    `location` records that point. With `twice`, a TimeoutError is also raised at the next point.
     """
 
     def __init__(self, handler: Callable[[], object], number: int, *, twice: bool) -> None:
@@ -44,7 +44,7 @@ class Interrupt:
         self._twice = twice
         self._caller: FrameType | None = None
         """The frame that made the last call, if only C code has run since."""
-        self.place = ""
+        self.location = ""
 
     def __enter__(self) -> None:
         # Python may collect garbage between fetching the trace function and calling it. Code traced
@@ -76,13 +76,13 @@ class Interrupt:
     def _inspect(self, frame: FrameType) -> None:
         self._left -= 1
         if not self._left:
-            self.place = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"
+            self.location = f"{frame.f_code.co_qualname}, line {frame.f_lineno}"
             sys.settrace(None)
             if self._twice:
-                sys.setprofile(self._strike_again)
+                sys.setprofile(self._interrupt_again)
             self._handler()
 
-    def _strike_again(self, frame: FrameType, event: str, argument: Any) -> None:
+    def _interrupt_again(self, frame: FrameType, event: str, argument: Any) -> None:
         """Raise again from the profile hook, which stays active after a trace function raises."""
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(TRACED):
             sys.setprofile(None)
@@ -105,8 +105,10 @@ def each_interrupt(
                 scenario()
         except TimeoutError:
             is_reported = True
-        assert is_reported or not interrupt.place or handler is not raise_timeout, interrupt.place
-        if not interrupt.place:
+        assert is_reported or not interrupt.location or handler is not raise_timeout, (
+            interrupt.location
+        )
+        if not interrupt.location:
             return
-        yield interrupt.place
+        yield interrupt.location
         number += 1

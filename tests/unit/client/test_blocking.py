@@ -81,7 +81,7 @@ class Door:
         self._opened.set()
         return await asynchronous(key).number()
 
-    async def ask(self, function: Callable[[int], int | Awaitable[int]]) -> int:
+    async def run_callback(self, function: Callable[[int], int | Awaitable[int]]) -> int:
         """Accept a callback."""
         answer = function(20)
         return (await answer if inspect.isawaitable(answer) else answer) + 1
@@ -121,7 +121,7 @@ class BlockingDoor(BlockingContext[Door]):
     width = attribute(Door.width)
     cut_key = blocking(Door.cut_key, BlockingKey)
     open = blocking(Door.open)
-    ask = blocking(Door.ask)
+    run_callback = blocking(Door.run_callback)
     wait = blocking(Door.wait)
     owner = plain(Door.owner)
     keys = iterating(Door.keys)
@@ -150,19 +150,19 @@ def interruptible() -> Iterator[None]:
 # --- Public interface ---
 
 
-def twins(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
+def wrapper_pairs(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
     """Return every blocking wrapper class paired with its async original."""
     found: list[tuple[type, type]] = []
-    for twin in kind.__subclasses__():
-        (original,) = get_args(twin.__orig_bases__[0])
+    for wrapper in kind.__subclasses__():
+        (original,) = get_args(wrapper.__orig_bases__[0])
         original = get_origin(original) or original
-        if inspect.isclass(original) and not issubclass(twin, Client | BlockingEvent):
-            found.append((twin, original))
-        found += twins(twin)
+        if inspect.isclass(original) and not issubclass(wrapper, Client | BlockingEvent):
+            found.append((wrapper, original))
+        found += wrapper_pairs(wrapper)
     return found
 
 
-def surface(kind: type) -> dict[str, Any]:
+def public_members(kind: type) -> dict[str, Any]:
     """Return the public members of `kind`, keyed by their blocking names."""
     found = {name: value for base in reversed(kind.__mro__) for name, value in vars(base).items()}
     special = {SPECIAL.get(name, name): value for name, value in found.items()}
@@ -173,9 +173,11 @@ def surface(kind: type) -> dict[str, Any]:
     }
 
 
-@pytest.mark.parametrize(("twin", "original"), twins(), ids=lambda kind: str(kind.__name__))
-def test_wrapper_has_same_interface_as_original(twin: type, original: type) -> None:
-    ours, theirs = surface(twin), surface(original)
+@pytest.mark.parametrize(
+    ("wrapper", "original"), wrapper_pairs(), ids=lambda kind: str(kind.__name__)
+)
+def test_wrapper_has_same_interface_as_original(wrapper: type, original: type) -> None:
+    ours, theirs = public_members(wrapper), public_members(original)
     assert sorted(ours) == sorted(theirs)
     for name, value in ours.items():
         if isinstance(value, property):
@@ -188,11 +190,13 @@ def test_wrapper_has_same_interface_as_original(twin: type, original: type) -> N
 
 
 def test_wrappers_of_public_classes_are_exported() -> None:
-    twins_of_public = {
-        twin.__name__ for twin, original in twins() if original.__name__ in kvorum.__all__
+    public_wrappers = {
+        wrapper.__name__
+        for wrapper, original in wrapper_pairs()
+        if original.__name__ in kvorum.__all__
     }
-    assert twins_of_public
-    assert twins_of_public <= set(kvorum.__all__)
+    assert public_wrappers
+    assert public_wrappers <= set(kvorum.__all__)
 
 
 # --- Arguments and results ---
@@ -214,7 +218,7 @@ def test_callback_runs_in_calling_thread(door: BlockingDoor) -> None:
 
     def double(number: int) -> int:
         seen.append(threading.current_thread())
-        return door.ask(lambda other: other + number)  # the callback can use the client
+        return door.run_callback(lambda other: other + number)  # the callback can use the client
 
     async def half(number: int) -> int:
         return number // 2
@@ -222,19 +226,19 @@ def test_callback_runs_in_calling_thread(door: BlockingDoor) -> None:
     def fail(number: int) -> int:
         raise StopIteration(number)
 
-    assert door.ask(double) == 42
+    assert door.run_callback(double) == 42
     assert seen == [threading.current_thread()]
-    assert door.ask(half) == 11
+    assert door.run_callback(half) == 11
     with pytest.raises(RuntimeError, match="StopIteration"):
-        door.ask(fail)
+        door.run_callback(fail)
 
 
 def test_blocking_call_on_loop_thread_raises(door: BlockingDoor) -> None:
     async def wait(number: int) -> int:
-        return door.ask(lambda other: other)
+        return door.run_callback(lambda other: other)
 
     with pytest.raises(RuntimeError, match="would deadlock"):
-        door.ask(wait)
+        door.run_callback(wait)
 
 
 # --- Threads ---
@@ -284,7 +288,7 @@ def test_interrupt_cancels_call(door: BlockingDoor) -> None:
 
 @pytest.mark.usefixtures("interruptible")
 def test_interrupt_during_enter_exits_context(client: Client) -> None:
-    class HeavyDoor(Door):
+    class SlowDoor(Door):
         async def __aenter__(self) -> Self:
             try:
                 await self.wait()
@@ -292,7 +296,7 @@ def test_interrupt_during_enter_exits_context(client: Client) -> None:
                 return await super().__aenter__()
             return self
 
-    door = BlockingDoor(HeavyDoor(), client._thread)
+    door = BlockingDoor(SlowDoor(), client._thread)
     thread = interrupt_when_entered(door)
     with pytest.raises(KeyboardInterrupt), door:
         raise AssertionError("entered after an interrupt")

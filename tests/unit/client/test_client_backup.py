@@ -51,14 +51,14 @@ class RogueNode:
 async def save(
     node: RogueNode,
     progress: Callable[[int, int], None] | None = None,
-    patience_seconds: float = 30.0,
+    timeout_seconds: float = 30.0,
 ) -> bytes:
     """Back up one group from `node` and return the file's contents."""
 
     file = io.BytesIO()
     async with listening({"Cluster/Backup": node.backup}) as address, AsyncClient(address) as kv:
         saving = _Backup(kv._caller, file, "", (), progress, None)
-        saving._step_seconds = patience_seconds
+        saving._step_seconds = timeout_seconds
         async with contextlib.AsyncExitStack() as stack:
             opened = await saving._open(1, 7, address, stack)
             saving._begin(opened.start.header)
@@ -119,4 +119,4 @@ async def test_failed_confirmation_is_logged_and_does_not_fail_the_backup(
 
 async def test_backup_from_silent_node_times_out() -> None:
     with pytest.raises(Unavailable, match=r"sent nothing for 0\.2 seconds; start the backup"):
-        await save(RogueNode(encoded(START), silent=True), patience_seconds=0.2)
+        await save(RogueNode(encoded(START), silent=True), timeout_seconds=0.2)

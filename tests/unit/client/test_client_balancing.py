@@ -50,7 +50,7 @@ def read_one_by_one(setup: Setup, count: int) -> Counter[str]:
     return served
 
 
-def places(requests: list[Request]) -> Counter[str]:
+def requests_per_node(requests: list[Request]) -> Counter[str]:
     """Return the number of requests per node."""
     return Counter(request.address for request in requests)
 
@@ -69,7 +69,7 @@ def test_sequential_and_concurrent_reads_are_spread_evenly(balancing: Balancing)
     setup = connected(balancing)
     assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
     together = read(setup, 300)
-    assert places(together) == dict.fromkeys(NODES, 100)
+    assert requests_per_node(together) == dict.fromkeys(NODES, 100)
     for request in together:
         setup.answer(request, FOUND)
     assert setup.dispatcher.wake_at() is None
@@ -82,7 +82,7 @@ def test_uneven_batches_balance_out_over_time(balancing: Balancing, size: int) -
     served: Counter[str] = Counter()
     for _ in range(3):
         together = read(setup, size)
-        served += places(together)
+        served += requests_per_node(together)
         for request in together:
             setup.answer(request, FOUND)
     assert served == dict.fromkeys(NODES, size)
@@ -103,7 +103,7 @@ def test_least_loaded_sends_fewer_reads_to_busy_node(balancing: Balancing, share
     for request in read(setup, 18):
         if request.address != "n1:1":
             setup.answer(request, FOUND)
-    assert places(read(setup, 30))["n1:1"] == share
+    assert requests_per_node(read(setup, 30))["n1:1"] == share
 
 
 def test_fair_share_equalizes_loads() -> None:
@@ -131,11 +131,11 @@ def test_broken_node_is_ejected_probed_and_restored() -> None:
         setup.answer(request, FOUND)
     assert setup.dialled == ["n2:1"]
     setup.open("n2:1")
-    probe, twin = read(setup)
-    assert (probe.address, twin.message) == ("n2:1", probe.message), "the probe is hedged"
+    probe, duplicate = read(setup)
+    assert (probe.address, duplicate.message) == ("n2:1", probe.message), "the probe is hedged"
     more = read(setup, 10)
-    assert "n2:1" not in places(more), "one probe at a time"
-    for request in (probe, twin, *more):
+    assert "n2:1" not in requests_per_node(more), "one probe at a time"
+    for request in (probe, duplicate, *more):
         setup.answer(request, FOUND)
     assert read_one_by_one(setup, 9) == dict.fromkeys(NODES, 3)
 
@@ -151,7 +151,7 @@ def test_silent_node_delays_callers_only_once() -> None:
     assert request.address not in read_one_by_one(setup, 10)
     setup.now += EJECTION_SECONDS_MIN
     requests = read(setup)
-    assert places(requests)[request.address] == 1, "this read probes the ejected node"
+    assert requests_per_node(requests)[request.address] == 1, "this read probes the ejected node"
     assert len(requests) == 2
     setup.answer(requests[1], FOUND)
     assert request.address not in read_one_by_one(setup, 10)

@@ -110,10 +110,10 @@ async def test_arbitrary_bytes_only_abort_their_stream(data: bytes) -> None:
 @given(st.integers(0, 200), st.integers(0, 255), st.booleans())
 @settings(max_examples=60)
 async def test_a_mutated_frame_is_served_or_ends_its_stream(
-    place: int, byte: int, first: bool
+    position: int, byte: int, first: bool
 ) -> None:
     mutated = bytearray(frame(put(b"a"), put(b"b"), cluster_id=CLUSTER))
-    mutated[place % len(mutated)] = byte
+    mutated[position % len(mutated)] = byte
     frames = [bytes(mutated)] if first else [frame(), bytes(mutated)]
     node = Node()
     codes: set[Status] = set()
@@ -182,12 +182,12 @@ async def test_write_to_disconnected_client_is_not_a_failure() -> None:
 async def test_handler_exception_is_reported_as_failure() -> None:
     node = Node()
 
-    def trips(event: Event) -> Reply | None:
+    def raise_on_proposal(event: Event) -> Reply | None:
         if isinstance(event, Proposed):
             raise KeyError("a bug")
         return None
 
-    node.answer = trips
+    node.answer = raise_on_proposal
     await run_session(node, Context(frame(), frame(put(b"a"))))
     assert [type(failure) for failure in node.failures] == [KeyError]
 

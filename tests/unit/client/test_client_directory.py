@@ -13,19 +13,19 @@ from kvorum_proto.kv_pb2 import ServerHello
 
 def directory(*ready: str) -> Directory:
     """Return a directory of three endpoints, with those in `ready` connected."""
-    made = Directory(("a:1", "b:1", "c:1"), jitter=lambda: 0.5)
+    endpoints = Directory(("a:1", "b:1", "c:1"), jitter=lambda: 0.5)
     for address in ready:
-        made.link(address).become_opening(0.0)
-        made.link(address).become_ready(0.0)
-    return made
+        endpoints.link(address).become_opening(0.0)
+        endpoints.link(address).become_ready(0.0)
+    return endpoints
 
 
-def searched(made: Directory, route: Route, count: int) -> list[str]:
+def searched(endpoints: Directory, route: Route, count: int) -> list[str]:
     """Return the next `count` endpoints that `route` tries."""
     tried = []
     for _ in range(count):
         route.search(1.0)
-        link = made.find_target(route, "", 1.0)
+        link = endpoints.find_target(route, "", 1.0)
         assert link is not None
         tried.append(link.address)
     return tried
@@ -37,16 +37,16 @@ def test_search_cycles_through_endpoints() -> None:
 
 
 def test_search_skips_slow_or_backed_off_endpoints() -> None:
-    made, route = directory(), Route(1, any_replica=False)
-    made.link("a:1").become_opening(0.5)
+    endpoints, route = directory(), Route(1, any_replica=False)
+    endpoints.link("a:1").become_opening(0.5)
     assert PROBE_SECONDS < 1.0 - 0.5
-    made.link("b:1").become_opening(0.999)
-    made.link("b:1").become_idle("connection refused", 0.999, 1.0)
-    assert searched(made, route, 2) == ["c:1", "c:1"]
+    endpoints.link("b:1").become_opening(0.999)
+    endpoints.link("b:1").become_idle("connection refused", 0.999, 1.0)
+    assert searched(endpoints, route, 2) == ["c:1", "c:1"]
 
 
 @pytest.mark.parametrize(
-    ("dialled", "answering", "is_another"),
+    ("dialled", "answering", "is_other_member"),
     [
         ("a:1", "a:1", False),
         ("a:1", "b:1", True),
@@ -55,33 +55,33 @@ def test_search_skips_slow_or_backed_off_endpoints() -> None:
     ],
 )
 def test_different_member_at_dialed_address_is_detected(
-    dialled: str, answering: str, is_another: bool
+    dialled: str, answering: str, is_other_member: bool
 ) -> None:
     """Earlier releases do not report their address, and any node may be behind a proxy."""
     hello = ServerHello(name="n2", address=answering, addresses=("a:1", "b:1"))
-    assert bool(Directory.identity_mismatch(Link(dialled), hello)) is is_another
+    assert bool(Directory.identity_mismatch(Link(dialled), hello)) is is_other_member
 
 
 def test_search_tries_silent_endpoints_last() -> None:
-    made, route = directory("a:1", "b:1", "c:1"), Route(1, any_replica=False)
-    made.link("a:1").mark_suspect(0.9)
-    assert searched(made, route, 3) == ["b:1", "c:1", "b:1"]
+    endpoints, route = directory("a:1", "b:1", "c:1"), Route(1, any_replica=False)
+    endpoints.link("a:1").mark_suspect(0.9)
+    assert searched(endpoints, route, 3) == ["b:1", "c:1", "b:1"]
     for address in ("b:1", "c:1"):
-        made.link(address).mark_suspect(0.9)
-    assert searched(made, route, 3) == ["c:1", "a:1", "b:1"], "all endpoints are silent"
+        endpoints.link(address).mark_suspect(0.9)
+    assert searched(endpoints, route, 3) == ["c:1", "a:1", "b:1"], "all endpoints are silent"
 
 
 def test_silent_endpoint_is_eventually_retried() -> None:
-    made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    made.link("a:1").mark_suspect(1.0 - AVOID_SUSPECT_SECONDS)
-    assert searched(made, route, 2) == ["a:1", "b:1"], "its response may have been lost"
+    endpoints, route = directory("a:1", "b:1"), Route(1, any_replica=False)
+    endpoints.link("a:1").mark_suspect(1.0 - AVOID_SUSPECT_SECONDS)
+    assert searched(endpoints, route, 2) == ["a:1", "b:1"], "its response may have been lost"
 
 
 def test_search_waits_when_all_endpoints_are_backed_off() -> None:
-    made, route = Directory(["a:1"], jitter=lambda: 0.5), Route(1, any_replica=False)
-    made.link("a:1").become_opening(1.0)
-    made.link("a:1").become_idle("connection refused", 1.0, 1.0)
-    assert made.find_target(route, "", 1.0) is None
+    endpoints, route = Directory(["a:1"], jitter=lambda: 0.5), Route(1, any_replica=False)
+    endpoints.link("a:1").become_opening(1.0)
+    endpoints.link("a:1").become_idle("connection refused", 1.0, 1.0)
+    assert endpoints.find_target(route, "", 1.0) is None
     assert route.search_at == 1.0 + SEARCH_SECONDS
 
 
@@ -92,31 +92,31 @@ def test_stale_reads_prefer_open_stream() -> None:
 
 @pytest.mark.parametrize("state", ["suspect", "resting"])
 def test_leader_hint_to_unhealthy_endpoint_is_ignored(state: str) -> None:
-    made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    route.set_target(made.link("a:1"), 1.0, trusted=True)
+    endpoints, route = directory("a:1", "b:1"), Route(1, any_replica=False)
+    route.set_target(endpoints.link("a:1"), 1.0, trusted=True)
     if state == "suspect":
-        made.link("b:1").suspect = True
+        endpoints.link("b:1").suspect = True
     else:
-        made.link("b:1").become_idle("connection reset", 1.0, 1.0)
+        endpoints.link("b:1").become_idle("connection reset", 1.0, 1.0)
     rejection = Error(code=NOT_LEADER, leader="b:1")
-    made.redirect(route, made.link("a:1"), rejection, 1.0)
+    endpoints.redirect(route, endpoints.link("a:1"), rejection, 1.0)
     assert route.target is None
     assert route.search_at == 1.0 + 1.5 * SEARCH_SECONDS
 
 
 def test_redirect_from_other_node_does_not_change_target() -> None:
-    made, route = directory("a:1", "b:1"), Route(1, any_replica=False)
-    route.set_target(made.link("a:1"), 1.0, trusted=True)
-    made.redirect(route, made.link("b:1"), Error(code=NOT_LEADER, leader="c:1"), 1.0)
-    assert route.target is made.link("a:1")
+    endpoints, route = directory("a:1", "b:1"), Route(1, any_replica=False)
+    route.set_target(endpoints.link("a:1"), 1.0, trusted=True)
+    endpoints.redirect(route, endpoints.link("b:1"), Error(code=NOT_LEADER, leader="c:1"), 1.0)
+    assert route.target is endpoints.link("a:1")
     assert REDIRECTS_MAX > 0
 
 
 def test_new_address_is_added_to_directory() -> None:
-    made = directory()
-    assert isinstance(made.link("d:1"), Link)
-    assert made.addresses() == ("a:1", "b:1", "c:1", "d:1")
-    assert "d:1 was not tried" in made.describe()
+    endpoints = directory()
+    assert isinstance(endpoints.link("d:1"), Link)
+    assert endpoints.addresses() == ("a:1", "b:1", "c:1", "d:1")
+    assert "d:1 was not tried" in endpoints.describe()
 
 
 @pytest.mark.parametrize("text", ["", " , ", "host", "host:", "host:port", "host:0", "host:70000"])

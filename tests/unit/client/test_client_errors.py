@@ -52,10 +52,10 @@ def test_message_with_huge_key_is_shortened_and_keeps_its_end() -> None:
 def test_errors_accept_standard_exception_arguments() -> None:
     """Applications subclass these errors and raise them in their own tests."""
 
-    class Mine(KvorumError):
+    class CustomError(KvorumError):
         pass
 
-    assert Mine("what", 5).args == ("what", 5)
+    assert CustomError("what", 5).args == ("what", 5)
     assert str(KvorumError(5)) == "5"
     assert kvorum.Locked().args == kvorum.UnknownOutcome().args == ()
     assert kvorum.UnknownOutcome("what", 5).args == ("what", 5)

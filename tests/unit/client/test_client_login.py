@@ -24,12 +24,12 @@ class Node:
         self.logins = 0
         self.password = "correct horse"
 
-    async def dial(self, address: str, method: str, token: str = "") -> "Served":
+    async def dial(self, address: str, method: str, token: str = "") -> "FakeStream":
         assert address == "n1:7400"
-        return Served(self, method, token)
+        return FakeStream(self, method, token)
 
 
-class Served:
+class FakeStream:
     """A stream to a `Node`."""
 
     def __init__(self, node: Node, method: str, token: str) -> None:
@@ -117,7 +117,7 @@ class Nodes(Node):
         super().__init__()
         self.dialled: list[str] = []
 
-    async def dial(self, address: str, method: str, token: str = "") -> Served:
+    async def dial(self, address: str, method: str, token: str = "") -> FakeStream:
         self.dialled.append(address)
         if address == "dead":
             raise StreamBroken("refused the connection")
@@ -129,7 +129,7 @@ class Nodes(Node):
             raise StreamBroken("no method", "UNIMPLEMENTED")
         if address == "hanging":
             await asyncio.Event().wait()
-        return Served(self, method, token)
+        return FakeStream(self, method, token)
 
     async def tokens(self, login: Login, *addresses: str) -> list[str]:
         """Request tokens for `addresses` concurrently; return each token or error message."""

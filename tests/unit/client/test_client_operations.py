@@ -68,7 +68,7 @@ def test_prefix_range_contains_exactly_matching_keys(prefix: bytes, key: bytes) 
 
 
 RESERVED_KEY = "\x00lock"
-NAMING_A_KEY: list[Callable[[str | bytes], object]] = [
+KEY_CONSUMERS: list[Callable[[str | bytes], object]] = [
     as_key,
     lambda key: range_of(key, None, None),
     lambda key: range_of(None, key, None),
@@ -84,7 +84,7 @@ NAMING_A_KEY: list[Callable[[str | bytes], object]] = [
 ]
 
 
-@pytest.mark.parametrize("name", NAMING_A_KEY)
+@pytest.mark.parametrize("name", KEY_CONSUMERS)
 def test_reserved_keys_are_allowed_only_for_recipes(name: Callable[[str | bytes], object]) -> None:
     for key in (RESERVED_KEY, RESERVED_KEY.encode()):
         with pytest.raises(InvalidRequest, match="reserved"):

@@ -105,7 +105,7 @@ async def test_view_reloads_after_compaction() -> None:
             await until(lambda: view.reloads)
             assert values(view) == {"b": "new"}
             assert view.revision == 500
-            await until(lambda: node.begins == [11, 501])
+            await until(lambda: node.start_revisions == [11, 501])
             node.send_events(event(501, "c"))
             await view.wait_for(501)
             assert len(view) == 2
@@ -168,8 +168,8 @@ async def test_view_ended_as_unauthenticated_resumes_on_a_new_stream() -> None:
     async with node_and_client() as (node, kv), kv.view() as view:
         await until(lambda: node.watches)
         node.end(wire.Error(code=wire.UNAUTHENTICATED, message="log in again"))
-        await until(lambda: len(node.begins) == 2)
-        assert node.begins[0] == node.begins[1]
+        await until(lambda: len(node.start_revisions) == 2)
+        assert node.start_revisions[0] == node.start_revisions[1]
         assert values(view) == {}
 
 

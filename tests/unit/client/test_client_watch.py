@@ -38,7 +38,7 @@ async def test_watch_starts_at_revision_when_entered() -> None:
         async with kv.watch("k") as watch:
             assert watch.places == {1: REVISION + 1}
             await until(lambda: node.watches)
-            assert node.begins == [REVISION + 1]
+            assert node.start_revisions == [REVISION + 1]
             node.send_events(put(11), put(12))
             assert await revisions(watch, 2) == [11, 12]
             assert watch.places == {1: 12}
@@ -65,24 +65,24 @@ async def test_a_range_is_watched_in_every_partition() -> None:
             places = watch.places
             assert places == {1: 11, 2: 15}
         async with kv.watch(prefix="k", from_revision=places):
-            await until(lambda: node.begins == [11, 11, 11, 15])
+            await until(lambda: node.start_revisions == [11, 11, 11, 15])
         stored = json.dumps(places), json.dumps(sorted(places.items()))
-        for begun, text in enumerate(stored, 2):
+        for started, text in enumerate(stored, 2):
             async with kv.watch(prefix="k", from_revision=json.loads(text)) as watch:
                 assert watch.places == places
-                await until(lambda begun=begun: node.begins[2 * begun :] == [11, 15])  # type: ignore[misc]
+                await until(lambda started=started: node.start_revisions[2 * started :] == [11, 15])  # type: ignore[misc]
         async with kv.watch(prefix="k", from_revision=1):
-            await until(lambda: node.begins[8:] == [1, 1])
-        for no_place in ("5", 5.0, {"one": 5}, {1: "5"}, [5]):
+            await until(lambda: node.start_revisions[8:] == [1, 1])
+        for invalid_position in ("5", 5.0, {"one": 5}, {1: "5"}, [5]):
             with pytest.raises(
                 InvalidRequest, match="it must be a revision, or a mapping from partition"
             ):
-                await anext(kv.watch(prefix="k", from_revision=no_place))  # type: ignore[arg-type]
+                await anext(kv.watch(prefix="k", from_revision=invalid_position))  # type: ignore[arg-type]
         with pytest.raises(InvalidRequest, match="from_revision has revisions for groups"):
             await anext(kv.watch(prefix="k", from_revision={1: 5}))
-        for before_the_first in (-3, {1: 5, 2: 0}):
+        for too_low in (-3, {1: 5, 2: 0}):
             with pytest.raises(InvalidRequest, match="the first revision is 1"):
-                await anext(kv.watch(prefix="k", from_revision=before_the_first))
+                await anext(kv.watch(prefix="k", from_revision=too_low))
 
 
 def test_invalid_watch_arguments_are_rejected() -> None:
@@ -157,7 +157,7 @@ async def test_watch_closed_before_start_never_starts() -> None:
         watch = kv.watch("k")
         await watch.close()
         assert [event async for event in watch] == []
-        assert not node.begins
+        assert not node.start_revisions
 
 
 async def test_watch_on_closed_client_raises_client_closed() -> None:

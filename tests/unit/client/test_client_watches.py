@@ -21,7 +21,15 @@ from kvorum._errors import Busy, ClientClosed, Compacted, InvalidRequest, WrongC
 from kvorum._types import Event, Item
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.kv_pb2 import ServerHello, WatchCreate, WatchedFrame
-from tests.unit.client.client_watch_setup import GROUP, NODES, Node, Setup, create, event, wants
+from tests.unit.client.client_watch_setup import (
+    GROUP,
+    NODES,
+    Node,
+    Setup,
+    create,
+    event,
+    matches_watch,
+)
 
 
 def revisions(events: list[Event]) -> list[int]:
@@ -203,7 +211,7 @@ def test_places_follow_read_events_not_prefetched_ones() -> None:
     setup.write(event(8), group=2)
     setup.exchange_frames()
     read = []
-    while (event_read := setup.read_one(reader, taking=100)) is not None:
+    while (event_read := setup.read_one(reader, batch_size=100)) is not None:
         read.append(event_read.revision)
         places = setup.watches.places(reader)
         last = {1: 2, 2: 2} | {1 if one < 8 else 2: one for one in read[:-1]}
@@ -455,7 +463,7 @@ class FaultInjector:
         elif self.setup.nodes[address].is_connected:
             self.setup.send_events(address, self.chance.randint(0, 4))
 
-    def disturb(self) -> None:
+    def break_random_stream(self) -> None:
         """Break a random stream."""
         address = self.chance.choice(NODES)
         if self.setup.nodes[address].is_connected or address in self.setup.dialled():
@@ -491,13 +499,21 @@ class FaultInjector:
 
     def step(self) -> None:
         """Perform a random action, then deliver one frame."""
-        often = [self.exchange] * 3 + [self.setup.flush] * 2
+        frequent_actions = [self.exchange] * 3 + [self.setup.flush] * 2
         self.chance.choice(
-            [*often, self.write, self.begin, self.take, self.wait, self.disturb, self.reject]
+            [
+                *frequent_actions,
+                self.write,
+                self.begin,
+                self.take,
+                self.wait,
+                self.break_random_stream,
+                self.reject,
+            ]
         )()
         self.setup.arrive(self.chance.choice(NODES))
 
-    def clear_up(self) -> None:
+    def heal(self) -> None:
         """Remove all faults and let every watch catch up."""
         while self.creates:
             self.begin()
@@ -515,9 +531,11 @@ def test_every_event_is_delivered_once_under_random_faults(seed: int, steps: int
     injector = FaultInjector(random.Random(seed))
     for _ in range(steps):
         injector.step()
-    injector.clear_up()
+    injector.heal()
     for wanted, events in injector.read.values():
-        happened = [one.item for _, one in injector.setup.history if wants(wanted, one)]
+        expected_items = [
+            one.item for _, one in injector.setup.history if matches_watch(wanted, one)
+        ]
         assert [(one.revision, one.key, one.version) for one in events] == [
-            (item.mod_revision, item.key, item.version) for item in happened
+            (item.mod_revision, item.key, item.version) for item in expected_items
         ]

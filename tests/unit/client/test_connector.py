@@ -18,7 +18,7 @@ from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_proto.wire.stream import ANSWER, HEAD, StreamBroken
 
 LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
-ELSEWHERE = "127.0.0.2"
+OTHER_HOST = "127.0.0.2"
 """A loopback address that certificates do not include by default."""
 
 
@@ -27,7 +27,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("certificates")
     make_ca(directory, now=LONG_AGO, days=36_500)
     make_node(directory, "n1", ["kvorum.example", "db1.example"])
-    make_node(directory, "old", [ELSEWHERE], days=1, now=LONG_AGO)
+    make_node(directory, "old", [OTHER_HOST], days=1, now=LONG_AGO)
     make_user(directory, "ann")
     make_ca(directory / "other")
     return directory
@@ -94,7 +94,7 @@ async def test_tls_error_states_cause_and_remedy(
 ) -> None:
     files = files_of(certificates, certificate) if certificate else None
     async with (
-        answering(files, ELSEWHERE) as (address, _),
+        answering(files, OTHER_HOST) as (address, _),
         AsyncClient(address, tls=certificates / ca if ca else False) as kv,
     ):
         with pytest.raises(Unavailable, match=re.escape(message)):
@@ -116,7 +116,7 @@ async def test_plaintext_client_gets_tls_required_error() -> None:
 
 async def test_certificate_may_match_dns_discovery_name(certificates: Path) -> None:
     connector = Connector(tls=Tls(files_of(certificates, "ann")))
-    async with answering(files_of(certificates, "n1"), ELSEWHERE) as (address, _):
+    async with answering(files_of(certificates, "n1"), OTHER_HOST) as (address, _):
 
         async def lookup(_: DnsName) -> Answer:
             return Answer((Record(address, target="db1.example"),), 60)

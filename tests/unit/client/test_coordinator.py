@@ -59,7 +59,7 @@ class Groups:
 
     def send(self, group: int, message: Submission) -> "TransactionOutcome | KvorumError":
         """Apply `message` in `group` and return the response."""
-        return answer_of(self.groups[group].do(message))
+        return outcome_or_error(self.groups[group].do(message))
 
     def round(self) -> None:
         """Deliver the coordinator's pending messages and pass it the responses."""
@@ -84,7 +84,7 @@ class Groups:
         return not any(one.locks for answer in answers for one in answer.transactions)
 
 
-def answer_of(result: Result) -> "TransactionOutcome | KvorumError":
+def outcome_or_error(result: Result) -> "TransactionOutcome | KvorumError":
     if result.HasField("error"):
         return from_wire(result.error)
     if result.HasField("recover"):
@@ -113,7 +113,7 @@ def test_one_group_needs_one_round() -> None:
     primary = Harness(CONFIG)
     coordinator = Coordinator(IDENTITY, {PRIMARY: puts(a="1")})
     ((group, decide),) = coordinator.messages().items()
-    coordinator.answered({group: answer_of(primary.do(decide))})
+    coordinator.answered({group: outcome_or_error(primary.do(decide))})
     assert coordinator.phase is Phase.OVER
     assert primary.get(b"a") == b"1"
 

@@ -11,7 +11,7 @@ from tests.unit.client.dispatcher_setup import Request, Setup, error_result
 FOUND = wire.Result(get=wire.GetResult())
 
 
-def met(*holders: str) -> Setup:
+def setup_with_replicas(*holders: str) -> Setup:
     """Return a setup whose client knows the group's replicas but not its leader."""
     setup = Setup(sessions=False, leader="", holders=holders)
     contact = QueryCall(setup.dispatcher.contact, wire.Query(), GET, Outcome(), setup.now + 1, 1)
@@ -35,7 +35,7 @@ def next_request(setup: Setup) -> Request:
 
 
 def test_first_request_goes_to_preferred_leader() -> None:
-    setup = met("n3:1", "n2:1")
+    setup = setup_with_replicas("n3:1", "n2:1")
     outcome = setup.get()
     request = next_request(setup)
     assert request.address == "n3:1"
@@ -44,7 +44,7 @@ def test_first_request_goes_to_preferred_leader() -> None:
 
 
 def test_search_tries_replicas_before_other_nodes() -> None:
-    setup = met("n3:1", "n2:1")
+    setup = setup_with_replicas("n3:1", "n2:1")
     setup.get(timeout=60)
     queried: list[str] = []
     while len(queried) < LOST_STEPS + 4:
@@ -56,7 +56,7 @@ def test_search_tries_replicas_before_other_nodes() -> None:
 
 
 def test_moved_group_is_found_through_former_replica_hint() -> None:
-    setup = met("n2:1")
+    setup = setup_with_replicas("n2:1")
     outcome = setup.get()
     request = next_request(setup)
     setup.answer(request, error_result(wire.WRONG_GROUP, leader="n4:1"))
@@ -68,7 +68,7 @@ def test_moved_group_is_found_through_former_replica_hint() -> None:
 
 
 def test_former_replica_is_not_retried() -> None:
-    setup = met("n2:1", "n3:1")
+    setup = setup_with_replicas("n2:1", "n3:1")
     setup.get()
     setup.answer(next_request(setup), error_result(wire.WRONG_GROUP))
     for _ in range(3):
@@ -78,7 +78,7 @@ def test_former_replica_is_not_retried() -> None:
 
 
 def test_newest_partition_table_wins() -> None:
-    setup = met("n2:1")
+    setup = setup_with_replicas("n2:1")
     setup.catalog_index, setup.holders = 7, ("n3:1",)
     setup.send_hello("n1:1")
     setup.catalog_index, setup.holders = 6, ("n2:1",)
@@ -88,7 +88,7 @@ def test_newest_partition_table_wins() -> None:
 
 
 def test_stale_reads_go_only_to_replicas() -> None:
-    setup = met("n2:1", "n3:1")
+    setup = setup_with_replicas("n2:1", "n3:1")
     outcome = setup.get(stale=True)
     request = next_request(setup)
     assert request.address == "n2:1"
@@ -103,7 +103,7 @@ def test_stale_reads_go_only_to_replicas() -> None:
 
 
 def test_requests_to_groups_of_one_node_share_a_frame() -> None:
-    setup = met("n1:1")
+    setup = setup_with_replicas("n1:1")
     for group in range(1, 9):
         query = wire.Query()
         query.get.key = b"k"

@@ -36,10 +36,10 @@ async def _attempts(seed: int) -> int:
         streams.append(DeadStream(address, method))
         return streams[-1]
 
-    class DeafClient(AsyncClient):
+    class FailingClient(AsyncClient):
         _environment = Environment(connect=connect, randomness=random.Random(seed))
 
-    async with DeafClient("n1:7400") as kv:
+    async with FailingClient("n1:7400") as kv:
         with pytest.raises(Unavailable, match="n1:7400 cannot send"):
             await kv.get("key", timeout=0.2)
     assert {stream.opened for stream in streams} == {("n1:7400", "KV/Session")}

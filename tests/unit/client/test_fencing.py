@@ -86,7 +86,7 @@ async def test_access_is_exclusive_across_threads_and_tasks() -> None:
     with ThreadPoolExecutor(4) as pool:
         threads = [pool.submit(thread, token) for token in range(100)]
         await asyncio.gather(*map(task, range(100)))
-        for visit_of_thread in threads:
-            visit_of_thread.result()
+        for future in threads:
+            future.result()
     assert admitted == sorted(admitted)
     assert len(admitted) + len(refused) == 200

@@ -1,7 +1,7 @@
 """Tests for the blocking client when signal handlers raise or call it at any point.
 
-No resource stays acquired, no result is lost, and no thread hangs. ``Room`` represents locks, jobs,
-leases and other resources that are acquired and released.
+No resource stays acquired, no result is lost, and no thread hangs. ``Resource`` represents locks,
+jobs, leases and other resources that are acquired and released.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ from tests.unit.client.client_watch_node import Node, until
 from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
 
-BEFORE_GIVING = "releasing.<locals>.call"
+BEFORE_RELEASE = "releasing.<locals>.call"
 """The first instruction of a releasing method, before the release has started."""
 
 
-class Room:
+class Resource:
     """A resource that counts its holders."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Room:
         await asyncio.sleep(0)
         self.inside -= 1
 
-    async def ask(self, function: Any) -> int:
+    async def run_callback(self, function: Any) -> int:
         """Accept a callback."""
         answer = function()
         return int(await answer)
@@ -64,13 +64,13 @@ class Room:
             yield number
 
 
-class BlockingRoom(BlockingContext[Room]):
-    """See Room."""
+class BlockingResource(BlockingContext[Resource]):
+    """See Resource."""
 
-    enter = acquiring(Room.enter, Room.leave)
-    leave = releasing(Room.leave)
-    ask = blocking(Room.ask)
-    numbers = iterating(Room.numbers)
+    enter = acquiring(Resource.enter, Resource.leave)
+    leave = releasing(Resource.leave)
+    run_callback = blocking(Resource.run_callback)
+    numbers = iterating(Resource.numbers)
 
 
 @pytest.fixture
@@ -81,55 +81,55 @@ def client() -> Iterator[Client]:
 
 
 @pytest.fixture
-def room(client: Client) -> BlockingRoom:
-    return BlockingRoom(Room(), client._thread)
+def resource(client: Client) -> BlockingResource:
+    return BlockingResource(Resource(), client._thread)
 
 
 # --- Handlers that raise ---
 
 
-def test_interrupted_with_block_always_releases(room: BlockingRoom) -> None:
+def test_interrupted_with_block_always_releases(resource: BlockingResource) -> None:
     def scenario() -> None:
-        with room:
-            assert room._original.inside == 1
+        with resource:
+            assert resource._original.inside == 1
 
-    for place in each_interrupt(scenario):
-        assert room._original.inside == 0, place
-
-
-def test_interrupted_acquire_holds_nothing(room: BlockingRoom) -> None:
-    for place in each_interrupt(room.enter):
-        assert room._original.inside == 0, place
-    assert room._original.inside == 1, "the last run was not interrupted"
+    for location in each_interrupt(scenario):
+        assert resource._original.inside == 0, location
 
 
-def test_interrupted_release_completes(room: BlockingRoom) -> None:
-    places = each_interrupt(room.leave)
-    assert next(places).startswith(BEFORE_GIVING)
-    for place in places:
-        assert room._original.inside == -1, place
-        room._original.inside = 0
+def test_interrupted_acquire_holds_nothing(resource: BlockingResource) -> None:
+    for location in each_interrupt(resource.enter):
+        assert resource._original.inside == 0, location
+    assert resource._original.inside == 1, "the last run was not interrupted"
 
 
-def test_interrupted_iterator_loses_no_items(room: BlockingRoom) -> None:
-    numbers = room.numbers()
+def test_interrupted_release_completes(resource: BlockingResource) -> None:
+    locations = each_interrupt(resource.leave)
+    assert next(locations).startswith(BEFORE_RELEASE)
+    for location in locations:
+        assert resource._original.inside == -1, location
+        resource._original.inside = 0
+
+
+def test_interrupted_iterator_loses_no_items(resource: BlockingResource) -> None:
+    numbers = resource.numbers()
     found: list[int] = []
 
     def scenario() -> None:
         for number in numbers:
             found.append(number)
 
-    for place in each_interrupt(scenario):
+    for location in each_interrupt(scenario):
         found += numbers
-        assert found == [0, 1, 2, 3], place
+        assert found == [0, 1, 2, 3], location
         found.clear()
-        numbers = room.numbers()
+        numbers = resource.numbers()
 
 
-def test_interrupted_call_with_callback_leaves_no_pending_call(room: BlockingRoom) -> None:
-    for _ in each_interrupt(lambda: room.ask(lambda: 42)):
-        assert not room._thread.calls
-    assert room.ask(lambda: 42) == 42
+def test_interrupted_call_with_callback_leaves_no_pending_call(resource: BlockingResource) -> None:
+    for _ in each_interrupt(lambda: resource.run_callback(lambda: 42)):
+        assert not resource._thread.calls
+    assert resource.run_callback(lambda: 42) == 42
 
 
 def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -152,75 +152,75 @@ def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> N
                 read.append(event.revision)
 
         produce()
-        for place in each_interrupt(scenario):
+        for location in each_interrupt(scenario):
             scenario()
-            assert read == list(range(10, delivered + 1)), place
+            assert read == list(range(10, delivered + 1)), location
             produce()
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_second_signal_stops_waiting_but_release_completes(room: BlockingRoom) -> None:
+def test_second_signal_stops_waiting_but_release_completes(resource: BlockingResource) -> None:
     """The exception is when both signals arrive before the release has started."""
 
     def scenario() -> None:
-        with room:
+        with resource:
             pass
 
     async def settled() -> None:
-        await until(lambda: len(room._thread.calls) == 1)  # only this call remains
+        await until(lambda: len(resource._thread.calls) == 1)  # only this call remains
 
-    for place in each_interrupt(scenario, twice=True):
-        room._thread.run(settled)
-        if room._original.inside and place.startswith(BEFORE_GIVING):
-            room.leave()
-        assert room._original.inside == 0, place
+    for location in each_interrupt(scenario, twice=True):
+        resource._thread.run(settled)
+        if resource._original.inside and location.startswith(BEFORE_RELEASE):
+            resource.leave()
+        assert resource._original.inside == 0, location
 
 
-def test_callback_does_not_start_after_interrupt(room: BlockingRoom) -> None:
-    is_over = False
+def test_callback_does_not_start_after_interrupt(resource: BlockingResource) -> None:
+    finished = False
 
     def handler() -> None:
-        nonlocal is_over
-        is_over = True
+        nonlocal finished
+        finished = True
         raise TimeoutError
 
     def function() -> int:
-        assert not is_over
+        assert not finished
         return 42
 
-    for _ in each_interrupt(lambda: room.ask(function), handler):
-        is_over = False
+    for _ in each_interrupt(lambda: resource.run_callback(function), handler):
+        finished = False
 
 
-def test_acquire_abandoned_at_completion_is_released_once(room: BlockingRoom) -> None:
+def test_acquire_abandoned_at_completion_is_released_once(resource: BlockingResource) -> None:
     async def enter() -> None:
-        await room._original.enter()
+        await resource._original.enter()
         asyncio.get_running_loop().call_soon(call.abandon)  # before completion is reported
 
     async def settled() -> None:
-        await until(lambda: len(room._thread.calls) == 1)  # only this call remains
+        await until(lambda: len(resource._thread.calls) == 1)  # only this call remains
 
-    call = room._thread.call(enter, room._original.leave)
-    room._thread.wait(call)
-    room._thread.run(settled)
+    call = resource._thread.call(enter, resource._original.leave)
+    resource._thread.wait(call)
+    resource._thread.run(settled)
     assert call.is_settled
-    assert room._original.inside == 0
+    assert resource._original.inside == 0
 
 
 # --- Handlers that use the client ---
 
 
-def test_handler_can_use_interrupted_client(room: BlockingRoom) -> None:
+def test_handler_can_use_interrupted_client(resource: BlockingResource) -> None:
     def scenario() -> None:
-        with room:
-            assert list(room.numbers()) == [0, 1, 2, 3]
+        with resource:
+            assert list(resource.numbers()) == [0, 1, 2, 3]
 
     def handler() -> None:
-        with room:
-            assert room.ask(lambda: 42) == 42
+        with resource:
+            assert resource.run_callback(lambda: 42) == 42
 
-    for place in each_interrupt(scenario, handler):
-        assert room._original.inside == 0, place
+    for location in each_interrupt(scenario, handler):
+        assert resource._original.inside == 0, location
 
 
 def test_handler_can_close_interrupted_client() -> None:
@@ -229,7 +229,7 @@ def test_handler_can_close_interrupted_client() -> None:
     def scenario() -> None:
         clients.append(Client(UNREACHABLE))
         with suppress(ClientClosed), clients[-1] as kv:
-            BlockingRoom(Room(), kv._thread).ask(lambda: 42)
+            BlockingResource(Resource(), kv._thread).run_callback(lambda: 42)
 
     def handler() -> None:
         for kv in clients[-1:]:
@@ -243,21 +243,21 @@ def test_handler_can_close_interrupted_client() -> None:
 # --- Other cleanup paths ---
 
 
-def test_release_from_loop_thread_completes(room: BlockingRoom) -> None:
-    room.enter()
-    room._thread.post(room.leave)
-    room._thread.run(lambda: until(lambda: not room._original.inside))
-    assert not room._thread.calls
+def test_release_from_loop_thread_completes(resource: BlockingResource) -> None:
+    resource.enter()
+    resource._thread.post(resource.leave)
+    resource._thread.run(lambda: until(lambda: not resource._original.inside))
+    assert not resource._thread.calls
 
 
 def test_program_exits_while_resource_is_held() -> None:
     """Python finalizes the remaining objects after other threads have stopped."""
     program = """
 from kvorum import Client
-from tests.unit.client.test_interrupts import BlockingRoom, Room
+from tests.unit.client.test_interrupts import BlockingResource, Resource
 kv = Client("n1:1")
 def numbers():
-    with BlockingRoom(Room(), kv._thread):
+    with BlockingResource(Resource(), kv._thread):
         yield from range(10)
 held = numbers()
 print(next(held))
@@ -268,29 +268,31 @@ print(next(held))
     assert (ended.stdout, ended.stderr) == ("0\n", "")
 
 
-def test_body_exception_is_not_masked_by_closed_client(client: Client, room: BlockingRoom) -> None:
+def test_body_exception_is_not_masked_by_closed_client(
+    client: Client, resource: BlockingResource
+) -> None:
     def fail() -> None:
-        with room:
+        with resource:
             client.close()
             raise ValueError("of the body")
 
     with pytest.raises(ValueError, match="of the body"):
         fail()
     with pytest.raises(ClientClosed) as first:
-        room.enter()
+        resource.enter()
     with pytest.raises(ClientClosed) as second:
-        room.enter()
+        resource.enter()
     assert first.value is not second.value, "each error needs its own traceback"
 
 
-def test_threads_may_share_an_iterator(room: BlockingRoom) -> None:
+def test_threads_may_share_an_iterator(resource: BlockingResource) -> None:
     with ThreadPoolExecutor(4) as pool:
         for _ in range(50):
-            found = pool.map(list, [room.numbers()] * 4)  # type: ignore[var-annotated]
+            found = pool.map(list, [resource.numbers()] * 4)  # type: ignore[var-annotated]
             assert sorted(chain.from_iterable(found)) == [0, 1, 2, 3]
 
 
-def test_error_of_abandoned_call_is_not_logged(room: BlockingRoom) -> None:
+def test_error_of_abandoned_call_is_not_logged(resource: BlockingResource) -> None:
     delivered: list[object] = []
 
     async def listen() -> None:
@@ -306,9 +308,9 @@ def test_error_of_abandoned_call_is_not_logged(room: BlockingRoom) -> None:
 
     def scenario() -> None:
         with suppress(ValueError):
-            room._thread.run(fail)
+            resource._thread.run(fail)
 
-    room._thread.run(listen)
+    resource._thread.run(listen)
     for _ in each_interrupt(scenario):
         gc.collect()
     assert not delivered

@@ -78,9 +78,9 @@ async def test_unknown_name_is_reported_in_one_line() -> None:
         assert str(caught.value) == (
             "no endpoint could serve get within 0.2 s: srv:///nowhere.test does not exist"
         )
-        for question in (kv.endpoints(), kv.cluster_status()):
+        for call in (kv.endpoints(), kv.cluster_status()):
             with pytest.raises(Unavailable, match=r"srv:///nowhere\.test does not exist"):
-                await question
+                await call
 
 
 async def test_closing_does_not_wait_for_dns() -> None:

@@ -104,12 +104,14 @@ def fill(message: Message, key: bytes, arm: str = "", depth: int = 0) -> None:
 def keys_in(message: Message, path: str = "") -> Iterator[tuple[str, bytes]]:
     """Yield the field path and value of every key in `message`."""
     for field, value in message.ListFields():
-        place = f"{path}.{field.name}"
+        field_path = f"{path}.{field.name}"
         if field.name in KEYS:
-            yield from ((place, key) for key in ([value] if isinstance(value, bytes) else value))
+            yield from (
+                (field_path, key) for key in ([value] if isinstance(value, bytes) else value)
+            )
         elif field.message_type is not None:
             for part in [value] if isinstance(value, Message) else value:
-                yield from keys_in(part, place)
+                yield from keys_in(part, field_path)
 
 
 @pytest.mark.parametrize("arm", arms(wire.Submission, "command"))
@@ -141,12 +143,12 @@ def test_prefix_is_stripped_from_every_result_key(arm: str) -> None:
     result = wire.Result()
     fill(result, b"team-a/k", arm)
     taken = dict(keys_in(TEAM.answer(result)))
-    kept = {place for place, key in taken.items() if key == b"team-a/k"}
+    kept = {field_path for field_path, key in taken.items() if key == b"team-a/k"}
     assert all(
-        place.endswith((".lease.next_key", ".roles.grants.key", ".roles.grants.range_end"))
-        for place in kept
+        field_path.endswith((".lease.next_key", ".roles.grants.key", ".roles.grants.range_end"))
+        for field_path in kept
     ), "only cluster-wide keys keep the prefix"
-    assert {key for place, key in taken.items() if place not in kept} <= {b"k"}
+    assert {key for field_path, key in taken.items() if field_path not in kept} <= {b"k"}
 
 
 def test_watches_and_events_are_namespaced() -> None:

@@ -48,11 +48,11 @@ def test_slow_disk_file_limit_and_interpreted_core_are_reported() -> None:
 
 def test_nearly_used_and_differing_storage_quotas_are_reported() -> None:
     assert messages_of(healthy(1, storage_quota_bytes=1000, storage_used_bytes=800)) == []
-    nearly = healthy(1, storage_quota_bytes=1000, storage_used_bytes=810)
-    used, differing = messages_of(nearly, healthy(2, storage_used_bytes=5000))
+    nearly_full = healthy(1, storage_quota_bytes=1000, storage_used_bytes=810)
+    used, differing = messages_of(nearly_full, healthy(2, storage_used_bytes=5000))
     assert used.startswith("warning: n1 uses 81% of its storage quota of 1,000 bytes")
     assert differing.endswith("storage_quota_bytes differs: n1 has 1,000, n2 has 0")
-    assert messages_of(replace(nearly, storage_quota_exceeded=True)) == [], "that is an alarm"
+    assert messages_of(replace(nearly_full, storage_quota_exceeded=True)) == [], "that is an alarm"
 
 
 def test_expiring_certificates_are_reported() -> None:
@@ -68,8 +68,10 @@ def test_expiring_certificates_are_reported() -> None:
 
 def test_24_hour_certificate_is_reported_only_when_renewal_is_overdue() -> None:
     def with_hours_left(hours: int) -> list[str]:
-        ends = NOW + hours * 3600
-        return messages_of(healthy(1, certificate_begins=ends - DAY_SECONDS, certificate_ends=ends))
+        expires_at = NOW + hours * 3600
+        return messages_of(
+            healthy(1, certificate_begins=expires_at - DAY_SECONDS, certificate_ends=expires_at)
+        )
 
     assert with_hours_left(24) == with_hours_left(7) == []
     assert with_hours_left(5) == ["warning: the certificate of n1 expires in 5 hours"]
@@ -103,10 +105,10 @@ def test_clock_skew_is_reported() -> None:
 
 
 def test_backup_age_is_that_of_oldest_partition_backup() -> None:
-    never = replace(group(2, "leader"), backup_at=0.0)
+    never_backed_up = replace(group(2, "leader"), backup_at=0.0)
     old = replace(group(2, "leader"), backup_at=NOW - (BACKUP_DAYS_MAX + 2) * DAY_SECONDS)
     fresh = healthy(1).groups
-    assert messages_of(healthy(1, groups=(*fresh, never))) == [
+    assert messages_of(healthy(1, groups=(*fresh, never_backed_up))) == [
         "warning: no node has a record of a complete backup"
     ]
     assert messages_of(healthy(1, groups=(*fresh, old))) == [
@@ -125,10 +127,10 @@ def test_backup_age_with_unreachable_node_is_known_only_from_level_5() -> None:
         cluster = ClusterStatus((status,), (("n2:7400", "connection refused"),))
         return [problem.severity for problem in risks_of(cluster, NOW)]
 
-    never = (group(1, "leader"),)
+    never_backed_up = (group(1, "leader"),)
     assert severities(healthy(1, level=4)) == []
-    assert severities(healthy(1, level=4, groups=never)) == ["note"]
-    assert severities(healthy(1, level=5, groups=never)) == ["warning"]
+    assert severities(healthy(1, level=4, groups=never_backed_up)) == ["note"]
+    assert severities(healthy(1, level=5, groups=never_backed_up)) == ["warning"]
 
 
 def test_different_etcd_tags_are_reported_unless_the_release_has_none() -> None:

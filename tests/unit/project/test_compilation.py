@@ -19,19 +19,19 @@ ROOT = Path(__file__).resolve().parents[3]
 
 def build(directory: Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Build a wheel into `directory` with the given environment variables."""
-    kept = {
+    inherited = {
         name: value for name, value in os.environ.items() if name not in ("CC", "KVORUM_COMPILE")
     }
     command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(directory)]
     return subprocess.run(
-        command, cwd=ROOT, env=kept | variables, capture_output=True, text=True, check=False
+        command, cwd=ROOT, env=inherited | variables, capture_output=True, text=True, check=False
     )
 
 
-def program(place: Path, text: str) -> str:
-    place.write_text(f"#!/bin/sh\n{text}\n")
-    place.chmod(0o755)
-    return str(place)
+def program(path: Path, text: str) -> str:
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+    return str(path)
 
 
 def is_pure(directory: Path) -> bool:

@@ -26,7 +26,7 @@ DOCUMENTS = sorted(
     [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/**/README.md")]
 )
 
-TOPS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
+SOURCE_ROOTS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
 
 TABLE_START = "<!-- Made from server/kvorum_server/config.py by `make fix`. -->\n"
 TABLE_END = "<!-- End of what is made. -->\n"
@@ -41,13 +41,13 @@ def option_tables() -> Iterator[str]:
         if option.name in GROUPS:
             yield f"\n### {GROUPS[option.name]}\n\n| option | default | meaning |\n|---|---|---|\n"
         shown = f"`{default_of(option.name)}`" if default_of(option.name) else "none"
-        meaning = str(option.metadata["help"])
-        least = option.metadata["minimum"]
-        if least is not None and least > 1:
-            meaning += f" At least {amount_of(option.name, least)}."
+        description = str(option.metadata["help"])
+        minimum = option.metadata["minimum"]
+        if minimum is not None and minimum > 1:
+            description += f" At least {amount_of(option.name, minimum)}."
         if option.name in CLUSTER_SETTINGS:
-            meaning += " **Fixed for the life of the cluster.**"
-        yield f"| `{option.name}` | {shown} | {meaning} |\n"
+            description += " **Fixed for the life of the cluster.**"
+        yield f"| `{option.name}` | {shown} | {description} |\n"
 
 
 def test_option_table_matches_config() -> None:
@@ -63,8 +63,8 @@ def test_option_table_matches_config() -> None:
 
 
 def test_write_quorum_table_matches_code() -> None:
-    _, mark, rest = read("docs/reference/consensus.md").partition("<!-- quorums:")
-    assert mark
+    _, marker, rest = read("docs/reference/consensus.md").partition("<!-- quorums:")
+    assert marker
     rows = re.findall(r"^\| (\d) \| (\d)( \(majority\))? \| (.+) \|$", rest, re.MULTILINE)
     assert len(rows) == 7
     for nodes, chosen, is_majority, measurements in rows:
@@ -144,7 +144,9 @@ def test_modules_in_developer_docs_exist() -> None:
     pages = [*(ROOT / "docs/develop").glob("*.md"), *ROOT.glob("CONTRIBUTING.md")]
     for page in pages:
         for name in re.findall(r"`([\w./]+\.py)`", page.read_text(encoding="utf-8")):
-            assert any((ROOT / top / name).exists() for top in TOPS), f"{page.name} names {name}"
+            assert any((ROOT / top / name).exists() for top in SOURCE_ROOTS), (
+                f"{page.name} names {name}"
+            )
 
 
 def test_changelog_has_valid_format() -> None:

@@ -68,9 +68,9 @@ def metadata(wheel: ZipFile) -> Message:
 
 
 def test_wheel_contains_only_the_packages(wheel: ZipFile) -> None:
-    tops = {name.partition("/")[0] for name in wheel.namelist()}
-    assert {top for top in tops if not top.endswith(".dist-info")} == set(PACKAGES)
-    assert len(tops) == len(PACKAGES) + 1
+    top_directories = {name.partition("/")[0] for name in wheel.namelist()}
+    assert {top for top in top_directories if not top.endswith(".dist-info")} == set(PACKAGES)
+    assert len(top_directories) == len(PACKAGES) + 1
 
 
 @pytest.mark.parametrize("package", PACKAGES)

@@ -13,7 +13,7 @@ from textwrap import wrap
 
 import pytest
 
-from tests.chaos.nemesis import DECK
+from tests.chaos.nemesis import FAULT_KINDS
 from tests.simulator.cores.mutants import MUTANTS as CORE_MUTANTS
 from tests.simulator.mutants.mutants import MUTANTS
 from tests.simulator.options import Options
@@ -70,21 +70,25 @@ def test_every_fault_is_documented() -> None:
     text = section(TESTING, "Fault coverage")
     periodic = [option.name for option in fields(Options) if option.name.endswith("_every")]
     missing = [
-        name for name in [*periodic, *(card.name for card in DECK)] if f"`{name}`" not in text
+        name
+        for name in [*periodic, *(kind.name for kind in FAULT_KINDS)]
+        if f"`{name}`" not in text
     ]
     assert not missing
 
 
-@pytest.mark.parametrize("mark", LISTS)
-def test_the_lists_of_mutants_are_complete(mark: str) -> None:
+@pytest.mark.parametrize("marker", LISTS)
+def test_the_lists_of_mutants_are_complete(marker: str) -> None:
     text = MUTANT_LISTS.read_text(encoding="utf-8")
     found = re.search(
-        rf"(<!-- {mark.capitalize()}: .*?-->\n)(.*?)(<!-- End of the {mark}. -->)", text, re.DOTALL
+        rf"(<!-- {marker.capitalize()}: .*?-->\n)(.*?)(<!-- End of the {marker}. -->)",
+        text,
+        re.DOTALL,
     )
-    assert found is not None, f"the comments that delimit the {mark} are missing"
+    assert found is not None, f"the comments that delimit the {marker} are missing"
     lines = [
         line
-        for one in LISTS[mark]
+        for one in LISTS[marker]
         for line in wrap(f"- `{one.name}`: {one.description}", WIDTH, subsequent_indent="  ")
     ]
     expected = text[: found.start(2)] + "\n".join(["", *lines, "", ""]) + text[found.end(2) :]

@@ -53,7 +53,7 @@ Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, 
 h2load, Go or a client of etcd is missing; or the clone lacks the commit of the previous release.
 """
 
-HOMES: dict[str, tuple[str, ...]] = {
+ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
     "aiohttp": ("kvorum_server.http",),
     "click": ("kvorum_cli",),
     "cryptography": ("kvorum_cli.certificates", "kvorum_server.node.certificates"),
@@ -166,7 +166,7 @@ def functions_are_short(source: Source) -> Iterator[str]:
             )
 
 
-def nothing_is_left_to_do(source: Source) -> Iterator[str]:
+def no_todo_comments(source: Source) -> Iterator[str]:
     for number, line in enumerate(source.lines, 1):
         if re.search(r"\b(TO" + r"DO|FIX" + r"ME|XX" + r"X)\b", line):
             yield source.at(
@@ -209,11 +209,16 @@ def nothing_is_a_stub(source: Source) -> Iterator[str]:
         for node in source.nodes
         if isinstance(node, ast.ClassDef) and any("Protocol" in ast.unparse(b) for b in node.bases)
     ]
-    promised = {id(function) for contract in contracts for function in ast.walk(contract)}
+    abstract_ids = {id(function) for contract in contracts for function in ast.walk(contract)}
     for function in source.functions:
         rest = function.body[1:] if ast.get_docstring(function) else function.body
         overloaded = any(dotted(d).endswith("overload") for d in function.decorator_list)
-        if id(function) not in promised and not overloaded and rest and all(map(is_nothing, rest)):
+        if (
+            id(function) not in abstract_ids
+            and not overloaded
+            and rest
+            and all(map(is_placeholder, rest))
+        ):
             yield source.at(
                 function,
                 f"{function.name} is a stub: implement it, or explain in a docstring why it is "
@@ -221,7 +226,7 @@ def nothing_is_a_stub(source: Source) -> Iterator[str]:
             )
 
 
-def is_nothing(statement: ast.stmt) -> bool:
+def is_placeholder(statement: ast.stmt) -> bool:
     match statement:
         case ast.Pass() | ast.Expr(value=ast.Constant()):
             return True
@@ -271,15 +276,19 @@ def has_assertion(function: Function) -> bool:
 
 def calls(function: Function) -> set[str]:
     """Return the last name of each callee: ``pytest.raises`` gives ``raises``."""
-    made = [node.func for node in ast.walk(function) if isinstance(node, ast.Call)]
-    return {dotted(func).rpartition(".")[2] for func in made}
+    callees = [node.func for node in ast.walk(function) if isinstance(node, ast.Call)]
+    return {dotted(func).rpartition(".")[2] for func in callees}
 
 
 def dependencies_are_confined(source: Source) -> Iterator[str]:
-    for dependency in sorted({name.partition(".")[0] for name in source.imports()} & set(HOMES)):
-        homes = HOMES[dependency]
-        if source.is_product and not any(is_within(source.module, home) for home in homes):
-            yield source.at(1, f"imports {dependency}, allowed only in {', '.join(homes)}")
+    for dependency in sorted(
+        {name.partition(".")[0] for name in source.imports()} & set(ALLOWED_IMPORTERS)
+    ):
+        allowed = ALLOWED_IMPORTERS[dependency]
+        if source.is_product and not any(
+            is_within(source.module, importer) for importer in allowed
+        ):
+            yield source.at(1, f"imports {dependency}, allowed only in {', '.join(allowed)}")
 
 
 def is_within(module: str, package: str) -> bool:
@@ -315,7 +324,7 @@ def every_module_is_tested(sources: Sequence[Source]) -> Iterator[str]:
 
 FILE_RULES: tuple[Rule, ...] = (
     functions_are_short,
-    nothing_is_left_to_do,
+    no_todo_comments,
     module_has_docstring,
     exceptions_are_named,
     nothing_sleeps,
@@ -358,7 +367,7 @@ def test_project_follows_rule(rule: TreeRule, project: tuple[Source, ...]) -> No
 
 VIOLATIONS: tuple[tuple[Rule, str, str], ...] = (
     (functions_are_short, "tests/x.py", "def f():\n" + "    x = 1\n" * 60),
-    (nothing_is_left_to_do, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
+    (no_todo_comments, "server/kvorum_server/x.py", "# TO" + "DO: everything"),
     (module_has_docstring, "tests/x.py", "x = 1"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept Exception: g()"),
     (exceptions_are_named, "cli/kvorum_cli/x.py", "try: f()\nexcept: g()"),

@@ -221,9 +221,9 @@ def test_flipped_bit_is_reported_at_its_block() -> None:
     starts = [0, *block_starts(data)]
     for offset in range(len(data)):
         for bit in (0x01, 0x80):
-            damaged = bytearray(data)
-            damaged[offset] ^= bit
-            error = refused(bytes(damaged))
+            corrupted = bytearray(data)
+            corrupted[offset] ^= bit
+            error = refused(bytes(corrupted))
             begin = max(start for start in starts if start <= offset)
             assert error.offset in {begin, offset, len(MAGIC)}, f"byte {offset}: {error}"
             if offset >= PREAMBLE.size:

@@ -190,10 +190,10 @@ async def foreign_server(preamble: bytes) -> AsyncIterator[str]:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-@pytest.mark.parametrize("words", [b"HTTP/1.1 400 Bad Request\r\n", b"\x00\x00\x18\x04\x00"])
-def test_non_kvorum_server_is_detected(words: bytes) -> None:
+@pytest.mark.parametrize("data", [b"HTTP/1.1 400 Bad Request\r\n", b"\x00\x00\x18\x04\x00"])
+def test_non_kvorum_server_is_detected(data: bytes) -> None:
     async def run() -> None:
-        async with foreign_server(words) as address:
+        async with foreign_server(data) as address:
             stream = await dial(address, ECHO)
             with pytest.raises(StreamBroken, match="the server is not a kvorum node"):
                 await stream.read()
@@ -229,9 +229,9 @@ def test_stalled_reader_blocks_writer_without_data_loss() -> None:
     with_stream(scenario)
 
 
-@pytest.mark.parametrize("words", [b"", b"kvorum/1 ", b"kvorum/1 " + b"x" * 100])
+@pytest.mark.parametrize("data", [b"", b"kvorum/1 ", b"kvorum/1 " + b"x" * 100])
 def test_connection_with_incomplete_preamble_is_closed(
-    words: bytes, monkeypatch: pytest.MonkeyPatch
+    data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.05)
 
@@ -239,7 +239,7 @@ def test_connection_with_incomplete_preamble_is_closed(
         async with listening({ECHO: echo}) as address:
             host, port = address.split(":")
             reader, writer = await asyncio.open_connection(host, int(port))
-            writer.write(words)
+            writer.write(data)
             assert await reader.read() == b""
             writer.close()
 
@@ -251,7 +251,7 @@ def test_preamble_timeout_does_not_apply_to_slow_handler(
 ) -> None:
     monkeypatch.setattr(connection, "HANDSHAKE_SECONDS", 0.05)
 
-    async def think(context: ServicerContext) -> None:
+    async def slow_handler(context: ServicerContext) -> None:
         await context.read()
         late = asyncio.get_running_loop().create_future()
         asyncio.get_running_loop().call_later(0.1, late.set_result, None)
@@ -259,7 +259,7 @@ def test_preamble_timeout_does_not_apply_to_slow_handler(
         await context.write(b"done")
 
     async def run() -> None:
-        async with listening({ECHO: think}) as address:
+        async with listening({ECHO: slow_handler}) as address:
             stream = await dial(address, ECHO)
             await stream.write(b"?")
             assert await stream.read() == b"done"

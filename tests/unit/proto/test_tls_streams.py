@@ -36,7 +36,7 @@ class Accepted:
         self.openings: list[bytes] = []
 
 
-class Opening(asyncio.Protocol):
+class PreambleProtocol(asyncio.Protocol):
     """A protocol that reads the preamble and then hands the connection to a `Stream`."""
 
     def __init__(self, accepted: Accepted) -> None:
@@ -68,7 +68,7 @@ async def serving(files: TlsFiles | None) -> AsyncIterator[tuple[str, Accepted]]
     accepted = Accepted()
     context = Tls(files).server() if files is not None else None
     server = await asyncio.get_running_loop().create_server(
-        lambda: Opening(accepted), "127.0.0.1", 0, ssl=context
+        lambda: PreambleProtocol(accepted), "127.0.0.1", 0, ssl=context
     )
     try:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", accepted
@@ -193,12 +193,12 @@ async def test_tls_plaintext_mismatch_is_reported(loop: str, authority: Authorit
 
 
 @contextlib.asynccontextmanager
-async def foreign_server(words: bytes) -> AsyncIterator[str]:
-    """Run a server that replies with `words` and disconnects; yield its address."""
+async def foreign_server(response: bytes) -> AsyncIterator[str]:
+    """Run a server that replies with `response` and disconnects; yield its address."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1000)
-        writer.write(words)
+        writer.write(response)
         writer.close()
 
     server = await asyncio.start_server(answer, "127.0.0.1", 0)

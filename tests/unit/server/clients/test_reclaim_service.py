@@ -11,7 +11,7 @@ from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.clients import reclaim_service
 from kvorum_server.config import KIB, MIB
 from kvorum_server.storage.rows import Table, table_end, table_prefix
-from tests.kit.local_etcd_api import Served, failure, serving
+from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving
 
 pytestmark = pytest.mark.slow
 
@@ -26,7 +26,7 @@ async def write_and_delete(kv: AsyncClient) -> int:
     return (await kv.put("kept", "value")).revision
 
 
-def file_bytes(served: Served) -> int:
+def file_bytes(served: LocalEtcdApi) -> int:
     return served.node.core.engine.data_size().file_bytes
 
 

@@ -25,8 +25,8 @@ from tests.unit.client.client_calls_setup import (
     Aborted,
     Context,
     Node,
-    answered,
     checked,
+    default_reply,
     frame,
     run_session,
 )
@@ -106,7 +106,7 @@ async def test_half_closed_client_receives_pending_replies() -> None:
         await asyncio.sleep(0)
     assert not task.done(), "two replies are pending"
     for event in late:
-        reply = answered(event)
+        reply = default_reply(event)
         assert reply is not None
         node.sessions.deliver(reply)
     await task

@@ -17,7 +17,7 @@ from kvorum_server.node.node import Node
 from kvorum_server.node.shutdown import hand_over
 from tests.kit.cluster import eventually
 from tests.kit.local_node import local_node
-from tests.kit.store_stub import ending_of, read_changes, start_call, start_watch
+from tests.kit.store_stub import final_status, read_changes, start_call, start_watch
 
 LARGE_VALUE = b"x" * 200_000
 SMALL_WINDOW = [
@@ -82,7 +82,7 @@ async def test_watcher_behind_the_history_ends_with_compacted(tmp_path: Path) ->
             last = (await setup.kv.put("k", LARGE_VALUE)).revision
         await setup.wait_for_attached(0)
         await setup.kv.compact(last)
-        assert await ending_of(slow) == ("OUT_OF_RANGE", "COMPACTED")
+        assert await final_status(slow) == ("OUT_OF_RANGE", "COMPACTED")
         assert int((await slow.trailing_metadata())["kvorum-oldest-revision"]) >= last
 
 
@@ -98,8 +98,8 @@ async def test_quiet_watch_reports_progress_past_other_keys(tmp_path: Path) -> N
 async def test_watches_max_leaves_a_share_for_another_connection(tmp_path: Path) -> None:
     async with serving(tmp_path, watches_max=10) as setup, connect(setup.node) as other:
         watches = [await start_watch(setup.channel, ALL) for _ in range(5)]
-        assert await ending_of(start_call(setup.channel, ALL)) == ("RESOURCE_EXHAUSTED", "BUSY")
-        assert await ending_of(start_call(setup.channel, api.ScanRequest())) == ("OK", None)
+        assert await final_status(start_call(setup.channel, ALL)) == ("RESOURCE_EXHAUSTED", "BUSY")
+        assert await final_status(start_call(setup.channel, api.ScanRequest())) == ("OK", None)
         admitted = await start_watch(other, ALL)
         await setup.kv.put("k", "")
         assert len(await read_changes(admitted, 1)) == 1
@@ -135,7 +135,7 @@ async def test_scan_that_is_not_read_holds_at_most_a_page(tmp_path: Path) -> Non
         await asyncio.gather(*(setup.kv.put(key, LARGE_VALUE) for key in keys))
         scan = start_call(setup.channel, api.ScanRequest())
         messages = [await scan.read()]
-        assert await ending_of(start_call(setup.channel, api.ScanRequest())) == ("OK", None)
+        assert await final_status(start_call(setup.channel, api.ScanRequest())) == ("OK", None)
         assert 0 < setup.node._server.http2.replies.unsent_bytes < 2 << 20
         while (message := await scan.read()) is not grpc.aio.EOF:
             messages.append(message)
@@ -151,8 +151,8 @@ async def test_shutdown_ends_watches_and_finishes_a_running_scan(tmp_path: Path)
         scan = start_call(setup.channel, api.ScanRequest())
         count = len((await scan.read()).items)
         stopping = asyncio.create_task(hand_over(node.core, node._server, node.gateway))
-        assert await ending_of(watch) == ("UNAVAILABLE", "STOPPING")
-        assert (await ending_of(start_call(setup.channel, api.GetRequest())))[0] == "UNAVAILABLE"
+        assert await final_status(watch) == ("UNAVAILABLE", "STOPPING")
+        assert (await final_status(start_call(setup.channel, api.GetRequest())))[0] == "UNAVAILABLE"
         assert not stopping.done()
         while (message := await scan.read()) is not grpc.aio.EOF:
             count += len(message.items)
@@ -167,7 +167,7 @@ async def test_shutdown_does_not_wait_for_a_caller_that_never_reads(tmp_path: Pa
         await scan.read()
         setup.node.begin_stop()
         await asyncio.wait_for(asyncio.shield(setup.node._stopped), 10)
-        assert (await ending_of(scan))[0] == "UNAVAILABLE"
+        assert (await final_status(scan))[0] == "UNAVAILABLE"
 
 
 async def test_readiness_fails_as_soon_as_the_shutdown_begins(tmp_path: Path) -> None:

@@ -16,7 +16,14 @@ from kvorum_proto.command_pb2 import (
     TransactionsQuery,
 )
 from kvorum_proto.wire.transaction_ids import text_of
-from tests.unit.client.test_coordinator import CONFIG, IDENTITY, LOST, OTHER, PRIMARY, answer_of
+from tests.unit.client.test_coordinator import (
+    CONFIG,
+    IDENTITY,
+    LOST,
+    OTHER,
+    PRIMARY,
+    outcome_or_error,
+)
 from tests.unit.server.kv.kv_harness import Harness
 from tests.unit.server.kv.test_transaction import puts
 
@@ -33,7 +40,7 @@ class Groups:
         """Deliver the coordinator's messages and pass the responses back."""
         messages = self.coordinator.messages()
         self.coordinator.answered(
-            {group: answer_of(self.groups[group].do(messages[group])) for group in messages}
+            {group: outcome_or_error(self.groups[group].do(messages[group])) for group in messages}
         )
 
     def end(self) -> list[bytes | None]:

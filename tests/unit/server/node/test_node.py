@@ -19,7 +19,7 @@ from kvorum_server.node.status import node_status, resident_bytes
 from kvorum_server.node.worker import Worker
 from kvorum_server.storage.errors import DirectoryInUse, DiskFailure
 from kvorum_server.storage.filedisk import LocalFile
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.unit.server.multigroup.manager_setup import GROUP, encoded, put
 
 
@@ -141,7 +141,7 @@ async def test_internal_error_stops_node_with_traceback(
 async def test_internal_error_between_turns_stops_node(tmp_path: Path) -> None:
     async def scenario(node: Node) -> None:
         node.core.post(Received(7, (None,)))  # type: ignore[arg-type]
-        await asyncio.wait([node._stopped], timeout=PATIENCE_SECONDS)
+        await asyncio.wait([node._stopped], timeout=WAIT_TIMEOUT_SECONDS)
 
     assert await running(config_of(tmp_path), scenario) == 1
 

@@ -16,7 +16,7 @@ from kvorum_proto import store_pb2
 from kvorum_server.config import KIB, MIB
 from kvorum_server.etcd.errors import NO_SPACE
 from tests.kit.cluster import eventually
-from tests.kit.local_etcd_api import Served, failure, serving
+from tests.kit.local_etcd_api import LocalEtcdApi, failure, serving
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ QUOTA_BYTES = 512 * KIB
 LARGE = random.Random(1).randbytes(MIB)
 
 
-async def wait_for_quota(served: Served, *, exceeded: bool) -> None:
+async def wait_for_quota(served: LocalEtcdApi, *, exceeded: bool) -> None:
     async def has_changed() -> bool:
         status = await served.kv.status(served.node.config.listen)
         return status.storage_quota_exceeded == exceeded

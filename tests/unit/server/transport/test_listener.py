@@ -9,7 +9,7 @@ import pytest
 
 from kvorum_proto.wire.stream import dial
 from kvorum_server.transport.context import ServicerContext
-from tests.kit.cluster import PATIENCE_SECONDS, eventually, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.unit.server.transport.listener_setup import listening, new_listener
 
 METHOD = "Test/Who"
@@ -85,7 +85,7 @@ async def test_close_ends_a_connection_at_any_stage_of_opening(iterations: int) 
         client.sendall(f"kvorum/1 {METHOD}\n".encode() + bytes(4))
         for _ in range(iterations):
             await asyncio.sleep(0)
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
             await listener.close()
     assert not listener._connections
     assert not failures

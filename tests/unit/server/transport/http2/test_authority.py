@@ -57,7 +57,7 @@ def test_url_as_the_authority_is_accepted(link: Link, url: str, huffman: bool) -
 
 
 def test_other_invalid_authority_is_rejected(link: Link) -> None:
-    response = link.call("/unary/echo", more=[(":authority", "#other")])
+    response = link.call("/unary/echo", extra_headers=[(":authority", "#other")])
     link.exchange()
     assert response.reset_code == PROTOCOL_ERROR
 
