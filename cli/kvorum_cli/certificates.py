@@ -37,7 +37,7 @@ from kvorum_proto.durability import full_sync
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
 
 BACKDATED = timedelta(minutes=5)
-"""Certificates start this much earlier, to tolerate clock skew."""
+"""How long before its creation a new certificate becomes valid, to tolerate clock skew."""
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 """Included in every node certificate, so that operators can connect from the node's machine."""
 CA_NAME = "ca"
@@ -61,7 +61,7 @@ class Certificate:
     """The fields of a certificate that the CLI displays."""
 
     kind: str
-    """``ca``, ``node``, ``user``, or ``other`` if the certificate names neither."""
+    """The type of certificate: ``ca``, ``node``, ``user``, or ``other`` if it is none of these."""
     name: str
     hosts: tuple[str, ...]
     """The host names and addresses that clients may use to connect to the node."""

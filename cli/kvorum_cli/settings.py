@@ -56,8 +56,9 @@ DATA_DEFAULT = "./kvorum-data"
 CERTIFICATES_DEFAULT = "./kvorum-certs"
 """The default directory of ``kvorum cert``."""
 CA_DAYS_DEFAULT = 3650
+"""The default validity of a CA certificate, in days."""
 DAYS_DEFAULT = 365
-"""The default validity of CAs (above) and of other certificates."""
+"""The default validity of a node or user certificate, in days."""
 ENDPOINTS_VARIABLE = "KVORUM_ENDPOINTS"
 BALANCING_VARIABLE = "KVORUM_BALANCING"
 BALANCING: tuple[str, ...] = get_args(Balancing)
@@ -108,7 +109,9 @@ class Settings:
 
     @property
     def endpoints_or_default(self) -> str:
-        """The endpoints from the option, the environment or the default of ``kvorum up``."""
+        """The value of ``--endpoints``, or else of ``KVORUM_ENDPOINTS``. If neither is set, the
+        default addresses of a local cluster.
+        """
         return self.endpoints or os.environ.get(ENDPOINTS_VARIABLE) or DEFAULT_ENDPOINTS
 
     @property

@@ -285,10 +285,12 @@ def restore(
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node.
 
-    To restore onto several machines, run this command with --name on each of them. Also pass
-    the same --revision-min on each: the current time in microseconds, from 'date +%s%6N'. That
-    number is higher than any earlier revision. Without it, a second restore of FILE would reuse the
-    fencing tokens of the first, and a stale lock holder could be accepted as the current one.
+    To restore onto several machines, run this command on each of them with --name and the same
+    --revision-min. Use the output of 'date +%s%6N' (microseconds since 1970), because no earlier
+    revision is that high. A local restore uses that value by default.
+
+    If you omit --revision-min on several machines, two restores of FILE issue the same fencing
+    tokens. A stale lock holder could then be accepted as the current one.
     """
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):

@@ -23,7 +23,10 @@ Call = Callable[[], Awaitable[object]]
 
 VALUES = 64
 PATTERN_LENGTH = 4099
-"""The period of a mixed load. It is prime, so that it does not align with the number of keys."""
+"""The number of operations after which a benchmark's random sequence of gets and puts repeats.
+
+It is prime, so that the same keys do not always get the same operation.
+"""
 FAILURE_PAUSE_SECONDS = 0.02
 
 

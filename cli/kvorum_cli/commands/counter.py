@@ -49,9 +49,10 @@ def get(name: str, striped: bool) -> None:
 @click.argument("number", type=INT64, default=1)
 @striped_option
 def add(name: str, number: int, striped: bool) -> None:
-    """Add NUMBER (default 1) to a counter and print the sum.
+    """Add NUMBER (default 1) to a counter and print the new value.
 
-    For a striped counter, the sum is read afterwards and may include concurrent additions.
+    With --striped, the counter is stored in several keys. The printed value may then include
+    concurrent additions by other clients.
     """
 
     async def run(client: AsyncClient) -> int | None:

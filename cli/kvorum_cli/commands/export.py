@@ -103,7 +103,9 @@ class Expiries:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._shared: dict[int, int] = {}
-        """The remaining seconds of each lease that several keys can share."""
+        """Maps a lease id to its remaining seconds, so that all keys on the lease are exported with
+        the same TTL. Leases that were created for a single key by a put with a TTL are omitted.
+        """
 
     async def entries(self, items: list[Item]) -> list[Entry]:
         """Return `items` with their TTLs. Omit keys that have expired since they were read."""

@@ -1,10 +1,11 @@
 """``kvorum grow``: add nodes to a running ``kvorum up`` cluster.
 
-The command adds each new member, starts its process and waits until the data is rebalanced. A
+The argument is the number of nodes that the cluster should have; removed nodes do not count. The
+command adds each new member, starts its process and waits until the data is rebalanced. A
 foreground ``kvorum up`` shows the new nodes.
 
-It can be rerun after an interruption: expected nodes that are not running are started, and existing
-members are left unchanged. Removed nodes do not count towards the total.
+The command can be rerun after an interruption. It then starts the nodes that were added but are not
+running yet, and leaves existing members unchanged.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """``kvorum import``: write the keys of a file to the cluster.
 
-The import has three steps, so that invalid input changes nothing. It parses the whole input into a
-temporary file, lets the cluster check the most extreme entries against its limits, and then writes
-the entries in batches.
+The import has three steps, so that invalid input changes nothing:
+
+1. Parse the whole input into a temporary file.
+2. Ask the cluster whether it accepts the longest key, the largest value, and the longest and
+   shortest TTL.
+3. Write the keys in batches.
 """
 
 from __future__ import annotations
@@ -86,7 +89,12 @@ class Spool:
         self.count = 0
         self.size_bytes = 0
         self.extremes: dict[str, tuple[float, int, Entry]] = {}
-        """For each measure, such as the value's size: its maximum, the line and the entry."""
+        """The input entries with the longest key, the largest value, and the longest and shortest
+        TTL.
+
+        Maps a name such as "key" to (size or TTL, input line number, entry). The shortest TTL is
+        stored as a negative number.
+        """
 
     def add(self, line: int, entry: Entry) -> None:
         """Append `entry`, which was read from the line with the number `line`."""
@@ -230,7 +238,8 @@ class Writer:
     def __init__(self, spool: Spool) -> None:
         self._spool = spool
         self._leases: dict[str, int] = {}
-        """The new lease for each lease label in the input."""
+        """Maps each lease named in the input file to the id of the lease that was granted for it.
+        """
         self.has_started = False
         self.written = 0
         self.expired = 0

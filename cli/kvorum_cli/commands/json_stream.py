@@ -21,7 +21,11 @@ VALUE_CHARACTERS_MAX = 16 << 20
 LOOKAHEAD = 64
 """The number of characters that `JsonStream.starts_with` can match."""
 _SPACE = re.compile("[ \t\n\ufeff\x1a]*")
-"""Includes the byte-order marks and DOS end-of-file marks of concatenated files."""
+"""Matches the whitespace to skip between JSON tokens.
+
+Byte-order marks and DOS end-of-file marks count as whitespace, because they appear in the middle of
+concatenated files.
+"""
 _GZIP = b"\x1f\x8b"
 
 

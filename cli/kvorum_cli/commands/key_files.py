@@ -18,7 +18,10 @@ from kvorum_cli.views.output import json_field
 
 INCOMPLETE_FIELD = "incomplete"
 INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the last key"}) + "\n"
-"""Ends a failed export to standard output, so that an import at the end of a pipe rejects it."""
+"""The last line that ``kvorum export`` writes to standard output if it fails.
+
+``kvorum import`` rejects input that contains this line, so a partial export is not imported.
+"""
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
 

@@ -36,7 +36,10 @@ STANDARD_INPUT = "-"
 VALUE_BYTES_MAX = 2 << 20
 """No request can carry a larger value, regardless of the node configuration."""
 NAME_LENGTH_MAX = 60
-"""Error messages show only the size of longer keys and values."""
+"""The maximum number of characters of a key or value to quote in an error message.
+
+For a longer key or value, the message shows only the size.
+"""
 
 
 def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:

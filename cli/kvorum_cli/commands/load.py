@@ -21,7 +21,11 @@ from kvorum_cli.settings import Settings, open_client
 T = TypeVar("T")
 
 Progress = Callable[[str, float, int, float], None]
-"""Called with the phase, its completed fraction, the operation count and the rate per second."""
+"""A callback that displays the progress of a benchmark.
+
+Its arguments are the name of the current phase (such as "warm-up"), the completed fraction of that
+phase, the number of operations so far, and the operations per second.
+"""
 
 KEY_PREFIX = b"kvorum-bench/"
 GET_SHARES = {"put": 0.0, "mixed": 0.5, "get": 1.0}

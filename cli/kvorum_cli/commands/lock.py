@@ -89,10 +89,10 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
 
 @asynccontextmanager
 async def taken(wanted: Lock, title: str, *, wait: bool = True) -> AsyncIterator[Lock]:
-    """Hold a lock or an election's leadership for the duration of an `async with` block.
+    """Hold `wanted`, a lock or an election's leadership, during an `async with` block.
 
-    While waiting, print the current holder if standard error is a terminal. Raise Stop on timeout,
-    or if it is held and `wait` is false.
+    If another client holds `wanted`, wait for its release. If `wait` is false or the wait times
+    out, end the CLI command with an error by raising `Stop`.
     """
 
     async def report_holder() -> None:

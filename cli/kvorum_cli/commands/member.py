@@ -41,7 +41,11 @@ from kvorum_cli.views.table import (
 T = TypeVar("T")
 
 EXPECTED_FIRST_LEVEL = 2
-"""From this feature level on, removing a name removes an expected node before a member."""
+"""The lowest cluster feature level at which ``kvorum member remove`` can cancel a replacement.
+
+After ``kvorum member replace``, a member and the new node that will replace it can have the same
+name. From this level on, removing that name removes only the new node. Below it, both are removed.
+"""
 
 POLL_SECONDS = 0.2
 STATUS_SECONDS_MAX = 2.0
@@ -434,10 +438,10 @@ def _wait_for(missing: Callable[[Membership], str], done: str) -> None:
 async def await_change(
     client: AsyncClient, missing: Callable[[Membership], str], done: str
 ) -> None:
-    """Poll the cluster until a membership change is complete, and show the progress meanwhile.
-    `done` is the message to print at the end.
+    """Poll the cluster until a membership change is complete, then print the message `done`.
 
-    `missing` describes the remaining work, or returns an empty string if there is none.
+    `missing` is a function that receives the current membership. It returns a description of the
+    remaining work, which is shown as progress, or "" when the change is complete.
     """
     line = ProgressLine()
     while what := missing(await client.membership()):

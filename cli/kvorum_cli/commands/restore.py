@@ -1,13 +1,15 @@
 """Create data directories for ``kvorum backup restore``, one subprocess per node.
 
-The CLI knows the layout of a local cluster (``local.cluster``); only ``kvorum-server restore``
+The CLI knows the layout of a local cluster (``local.cluster``). Only ``kvorum-server restore``
 knows the contents of a data directory, and it creates one atomically. ``cluster.json`` is written
 last, so ``kvorum up`` rejects an incomplete restore. If one directory fails, the earlier ones are
 removed.
 
 The subprocess reports progress and its final result as JSON lines, and an error or warning as one
-line on standard error. It runs in its own session, so that it receives only one signal, from this
-process, and has time to clean up.
+line on standard error.
+
+The subprocess runs in a new POSIX session, so Ctrl-C in the terminal does not reach it. The CLI
+sends it SIGTERM instead. If it received both signals, the second could interrupt its cleanup.
 """
 
 from __future__ import annotations
@@ -30,8 +32,9 @@ from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
 USAGE_CODE = 2
+"""The exit code of ``kvorum-server restore`` for invalid arguments."""
 REFUSED_CODE = 1
-"""Exit codes of ``kvorum-server restore``."""
+"""The exit code of ``kvorum-server restore`` when it cannot restore the backup."""
 SERVER_PREFIX = "kvorum-server: "
 
 

@@ -5,7 +5,8 @@ blocks others and for how long. No operator action is needed: the cluster finish
 once its client decides or its timeout expires.
 
 There is deliberately no command to force an outcome, because the client may already have received a
-commit confirmation. Only the primary group knows the outcome, and ``resolve`` queries it.
+commit confirmation. One of a transaction's Raft groups, called its primary, records whether the
+transaction committed. ``resolve`` queries that group.
 """
 
 from __future__ import annotations

@@ -126,10 +126,9 @@ def text_of(data: bytes, name: str) -> str:
 
 
 async def _apply(client: AsyncClient, program: Txn) -> TxnResult:
-    """Run the conditions and operations of `program` atomically. First try to send them as a single
-    request (`AsyncClient.txn`). If they span partitions or exceed a limit, fall back to a
-    transaction of several requests.
-    """
+    """Run `program`, the parsed input of ``kvorum txn``, atomically and return its result."""
+    # Try a single request first. If the keys span partitions or the request exceeds a limit, fall
+    # back to a transaction, which uses several requests.
     try:
         return await client.txn(when=program.when, then=program.then, otherwise=program.otherwise)
     except SeveralPartitions:

@@ -51,7 +51,10 @@ _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 DEPTH_MAX: Final = 32
 LINES_MAX: Final = 100_000
 WORDS_MAX: Final = 20
-"""Words read per line. No statement is this long, so the first extra word is still reported."""
+"""The maximum number of words that are parsed on one input line; the rest are ignored.
+
+Every valid statement is shorter, so a line with too many words still causes a syntax error.
+"""
 
 Warn = Callable[[int, str], object]
 """Receives the line number and the text of a warning."""

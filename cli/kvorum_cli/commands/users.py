@@ -386,15 +386,14 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Check that ``kvorum auth enable`` is safe to run. Raise `Stop` if the user who runs the
-    command would be locked out afterwards.
+    """Raise `Stop` if ``kvorum auth enable`` would lock out the user who runs it, or would give
+    other users more permissions by accident.
 
-    `admin` is the user named by ``--admin``, or None. That option gives the user a role named
-    "admin", and grants all permissions to the role. Also raise `Stop` if other users who already
-    have the role would gain permissions.
+    `admin` is the value of the ``--admin`` option, or None.
     """
     accounts = await client.accounts()
     if admin is not None:
+        # --admin grants all permissions to the role "admin", which other users may already have.
         _check_admin_role(accounts, admin)
     if accounts.enabled:
         return
@@ -466,7 +465,7 @@ def _check_admin_role(accounts: Accounts, admin: str) -> None:
 async def _proved_name(client: AsyncClient) -> str:
     """Return the user name that the client's credentials authenticate, or "" if there is none.
 
-    The client will act as this user once auth is enabled.
+    This also works while auth is disabled.
     """
     try:
         return (await client.whoami()).user

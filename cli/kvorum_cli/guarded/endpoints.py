@@ -29,7 +29,9 @@ class ClusterEndpoints:
         self._chosen = chosen
         self._typed = [one.strip() for one in chosen.endpoints_or_default.split(",")]
         self._is_direct = any("://" in one for one in self._typed)
-        """Whether nodes are reached directly: through DNS, or at a member's own address."""
+        """Whether the CLI is known to connect straight to the nodes, not through a proxy or a
+        forwarded port. True if a configured endpoint is a DNS URL or a member's own address.
+        """
         self.learned: list[str] = []
         """The members that are not among the configured endpoints."""
 
@@ -68,10 +70,11 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def following(self, client: AsyncClient) -> AsyncIterator[None]:
-        """Update this object's list of cluster member addresses from `client`, at the start and at
-        the end of an `async with` block.
+        """Learn the addresses of the cluster members from `client` when an `async with` block
+        starts, and again when the block ends.
 
-        Neither update makes the caller wait for `client` to connect.
+        The first update runs in the background. The second is skipped if the first has not
+        succeeded.
         """
         has_reached = False
 
@@ -94,13 +97,13 @@ class ClusterEndpoints:
     async def after(
         self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Acquire a lock, leadership or queue job, and then update this object's list of cluster
-        member addresses from `client`.
+        """Enter the context manager `taking`, which acquires a lock, leadership or queue job, and
+        yield its result.
 
-        `taking` is the context manager that acquires the resource. Yield the acquired resource.
+        Acquiring can take a long time, during which the cluster's members may change. Their
+        addresses are therefore read from `client` again before the yield.
         """
         async with self.following(client), taking as held:
-            # The members may have changed during a long wait for the resource.
             await self.refresh(client)
             yield held
 

@@ -98,8 +98,9 @@ class EventCommand:
             self._pass_on(number)
 
     def _end_by(self, number: int) -> None:
-        """Let a signal take its normal effect on this process: restore the original handlers, then
-        raise the signal. `number` is the signal number.
+        """Stop intercepting termination signals, and send the signal `number` to this process.
+
+        This normally ends the process.
         """
         self._stack.close()
         signal.raise_signal(number)

@@ -35,13 +35,24 @@ PASSED_ON = available_signals(
 BARE_PYTHON = (sys.executable, "-I", "-S")
 
 POLL_SHARE, POLL_SECONDS_MAX = 0.1, 1.0
-"""The interval between deadline updates to the watchdog, as a fraction of the TTL."""
+"""The interval between checks of the lease that a child command depends on. It is POLL_SHARE times
+the lease's TTL, but at most POLL_SECONDS_MAX seconds.
+"""
 GRACE_SHARE = 0.25
-"""The maximum fraction of the TTL that remains when the command gets SIGTERM."""
+"""The fraction of a lease's TTL that a child command gets for shutting down.
+
+If the lease is not renewed, the command receives SIGTERM when this fraction remains. For long TTLs,
+`watchdog.GRACE_SECONDS` limits that time.
+"""
 SPARE_SHARE, SPARE_SECONDS_MAX = 0.05, 1.0
-"""The fraction of the TTL by which SIGKILL precedes expiry, because a kill takes time."""
+"""How long before its lease expires a child command receives SIGKILL. It is SPARE_SHARE times the
+lease's TTL, but at most SPARE_SECONDS_MAX seconds. The margin is needed because a kill takes time.
+"""
 DRIFT_SHARE = 0.001
-"""An extra margin for both signals, as a fraction of the TTL, to allow for clock drift."""
+"""The allowance for clock drift, as a fraction of a lease's TTL.
+
+A child command whose lease is about to expire receives SIGTERM and SIGKILL earlier by this amount.
+"""
 
 
 class Schedule(NamedTuple):
@@ -213,8 +224,9 @@ class HeldCommand:
     async def _until_lost(self, held: Held) -> bool:
         """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
 
-        Then return whether the child process that needs `held` is still running. If so, also print
-        a message about the loss.
+        Return True if the user's command is still running at that time, and print a message that it
+        is being stopped. Otherwise return False. The wait does not end early when the command
+        exits.
         """
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)  # postpone the time at which the watchdog kills the child

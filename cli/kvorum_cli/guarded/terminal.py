@@ -106,7 +106,10 @@ class Terminal:
 
 @contextmanager
 def _unstoppable() -> Iterator[None]:
-    """Block SIGTTOU, which would stop a background process that calls tcsetpgrp."""
+    """Block the signal SIGTTOU during a `with` block.
+
+    Inside the block, a background process can call `tcsetpgrp` without being suspended.
+    """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})
     try:
         yield

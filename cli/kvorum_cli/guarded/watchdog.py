@@ -5,8 +5,10 @@ the lock. It therefore starts a watchdog and sends it deadlines through a pipe. 
 the command gets SIGTERM, and SIGKILL after GRACE_SECONDS or at the deadline. If the deadline
 passes, the command gets SIGKILL and the watchdog exits with OVERDUE.
 
-Run as a script by an isolated interpreter: ``watchdog GROUP MARKER``. It imports very little, to
-start quickly and use little memory.
+An isolated interpreter runs this file as a script with two arguments. The first is the command's
+process group ID. The second is a unique string in the command's environment, by which the watchdog
+finds the command's descendants. The script imports very little, to start quickly and use little
+memory.
 """
 
 import math
@@ -65,10 +67,9 @@ def guard(group: int, marker: str, pipe: int) -> int:
 
 
 def _next(pipe: int, until: float) -> bytes:
-    """Wait for data from the parent process on `pipe`, and return the raw bytes. They encode new
-    deadlines for killing the supervised command.
+    """Wait for data on `pipe`, and return the bytes that were read.
 
-    Return b"" if the current deadline `until` passes first or the pipe is closed.
+    Return b"" if the pipe is closed, or if no data has arrived by the time `until`.
     """
     while True:
         left = max(0.0, until - now())

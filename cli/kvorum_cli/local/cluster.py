@@ -83,7 +83,11 @@ class Manifest:
     tls: bool = False
     """Whether the nodes use TLS. A later ``up`` can change it."""
     lost: tuple[LocalNode, ...] = ()
-    """Nodes excluded by a recovery, and removed initial members. They must never be restarted."""
+    """Former members of the cluster, which must never be restarted.
+
+    These are the nodes that were dropped in a recovery from quorum loss, and the initial members
+    that were removed later.
+    """
 
     @property
     def initial_cluster(self) -> str:
@@ -308,10 +312,11 @@ class LocalCluster:
         return {name: pids for name, pids in processes.items() if pids}
 
     def grow(self, nodes: int, newcomers: Iterable[LocalNode]) -> None:
-        """Add nodes to the local cluster's configuration; `nodes` is the new total. Then start each
-        node in `newcomers` that is not running yet.
+        """Extend the local cluster's configuration to `nodes` nodes in total, and start the new
+        nodes.
 
-        Raise Stop on failure.
+        `newcomers` lists the nodes to start; the caller can select them from `Manifest.grown`.
+        Nodes that are already running are skipped. Raise Stop on failure.
         """
         self.manifest = self.manifest.grown(nodes)
         running = {node.name for node in self.running()}

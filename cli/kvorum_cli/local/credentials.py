@@ -24,7 +24,11 @@ from kvorum_cli.exits import Stop
 
 DIRECTORY = "certificates"
 ADMIN = "admin"
-"""The user name to use if the login name is missing, invalid or reserved."""
+"""The fallback user name for the client certificate of a local cluster.
+
+It is used if the operating system's login name is missing, invalid, or the same as a node or CA
+name such as "n1" or "ca".
+"""
 RENEWED_BEFORE = timedelta(days=30)
 
 

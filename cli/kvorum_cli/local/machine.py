@@ -17,7 +17,11 @@ SYNCS = 50
 SYNC_BYTES = 4096
 SYNCING_SECONDS_MAX = 3.0
 SLOW_SYNC_MS, BAD_SYNC_MS = 10.0, 50.0
-"""Every write waits for a sync. BAD_SYNC_MS is a tenth of the minimum election timeout."""
+"""The fsync times, in milliseconds, above which a disk is reported as slow.
+
+SLOW_SYNC_MS applies to the median time. BAD_SYNC_MS applies to the longest time, and is a tenth of
+the minimum election timeout.
+"""
 FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05

@@ -57,7 +57,9 @@ START_SECONDS_MAX = 60.0
 DOWN = "down"
 STARTING = "starting"
 RUNNING = "running"
-"""The node responds but denies the status request, because auth is enabled."""
+"""The state shown for a node that is up but whose health is unknown, because the CLI has no
+permission to read its status.
+"""
 SERVING = (HEALTHY, "catching up", RUNNING)
 STOP_SIGNALS = available_signals("SIGINT", "SIGTERM", "SIGHUP")
 

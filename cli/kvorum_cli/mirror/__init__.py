@@ -1,1 +1,3 @@
-"""``kvorum mirror``: copies keys from one etcd or kvorum cluster to another, and follows them."""
+"""``kvorum mirror``: copy keys from one etcd or kvorum cluster to another, then keep copying every
+later change.
+"""

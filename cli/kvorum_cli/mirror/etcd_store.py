@@ -22,7 +22,10 @@ from kvorum_proto import etcd_pb2 as etcd
 FIRST_PAGE_KEYS = 16
 PAGE_KEYS_MAX = 4096
 PAGE_BYTES = 4 << 20
-"""etcd limits a page only by its number of keys, which is adjusted to approach this size."""
+"""The target size in bytes of one response when a key range is read from etcd.
+
+etcd accepts only a limit on the number of keys, so the reader estimates how many keys fit.
+"""
 
 
 class EtcdStore:

@@ -28,7 +28,9 @@ class Leases:
         self._tasks = tasks
         self._requests = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self.held: set[int] = set()
-        """The ids, in the source, of the leases that are being renewed."""
+        """The ids of the source cluster's leases that ``kvorum mirror`` has copied to the
+        destination cluster and keeps alive there.
+        """
 
     async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
         """Convert `entries`, key-value pairs read from the source cluster, into the writes that

@@ -1,14 +1,20 @@
-"""Marker keys, which record in the destination that its keys were written by a mirror.
+"""Marker keys, with which ``kvorum mirror`` distinguishes its own writes from those of others.
 
-Each partition of the destination has one marker. Every write of the mirror is a txn that checks
-the marker's value and replaces it. This has three effects:
+The mirror copies keys from a source cluster to a destination cluster. It keeps one bookkeeping key,
+the marker, in each partition of the destination. The mirror writes in txns that check the marker's
+value and replace it. This has three effects:
 
 - A write that is delayed or retried cannot be applied after a later one.
 - When a second mirror replaces the marker, the writes of the first one fail.
-- A revision that did not change the marker was written by another client.
+- If a copied key changes and the marker does not change in the same revision, another client
+  changed the key. Such a change is a conflict.
 
-The mirror finds such revisions with a watch, which lags behind its writes. A marker therefore also
-records how far the watch has come, so that the next start can check the rest.
+A value that is too large for a txn is an exception. The mirror records its key in the marker first,
+and then writes the value with a plain put.
+
+The mirror watches the destination to detect conflicts. That watch lags behind the writes, so the
+marker also stores the last revision that was checked. After a restart, the mirror checks the keys
+that changed after that revision.
 """
 
 import hashlib
@@ -23,7 +29,11 @@ from kvorum_cli.mirror.store import Entry, Revisions, Store, key_in_each_partiti
 
 OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
 OWN_REVISIONS_MAX = 100
-"""Limits the size of a marker. Revisions before this many writes count as checked."""
+"""The maximum number of its own write revisions that ``kvorum mirror`` lists in a `Marker`.
+
+If there are more, the oldest are dropped. Writes by other clients before a dropped revision may
+then go undetected.
+"""
 
 
 class Marker(NamedTuple):
@@ -37,16 +47,29 @@ class Marker(NamedTuple):
     """A digest of the source's cluster id and the excluded prefixes."""
     process: str = ""
     source_revision: int = 0
-    """The sum of the source's revisions at the last write."""
+    """The revision of the cluster being copied when this record was written, summed over all of
+    that cluster's partitions.
+    """
     large_key: str = ""
-    """The digest of a key that the mirror writes next, outside a txn."""
+    """The hash of a key whose value is too large for a txn, or "".
+
+    ``kvorum mirror`` is about to write that key with a plain put. The hash identifies the put as
+    the mirror's own write.
+    """
     nonce: str = ""
     checked: int = 0
-    """The revision of the destination up to which no write of another client needs reporting."""
+    """The revision of the destination cluster up to which ``kvorum mirror`` has finished checking
+    for writes by other clients.
+    """
     own_revisions: Sequence[int] = ()
-    """The revisions after ``checked`` that the mirror has written."""
+    """The revisions of the mirror's own recent writes to the destination cluster. Only revisions
+    that its check for writes by other clients has not reached yet are listed.
+    """
     revision: int = 0
-    """The revision of the destination that wrote the marker; not part of the stored value."""
+    """The revision at which this record was stored in the destination cluster.
+
+    It comes from the key's metadata and is not part of the stored JSON.
+    """
 
     def encode(self) -> bytes:
         """Serialize this marker, the progress record of ``kvorum mirror``, as JSON. The mirror
@@ -74,10 +97,10 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether the key change `entry` in the destination cluster is known not to conflict
-        with ``kvorum mirror``.
+        """Return whether this record shows that ``kvorum mirror`` made the key change `entry`
+        itself, or has already checked that change.
 
-        A conflict is a write to a copied key by a client other than the mirror.
+        False means that another client may have changed the key in the destination cluster.
         """
         return (
             entry.revision <= self.checked  # an earlier check for conflicts included this revision
@@ -87,11 +110,10 @@ class Marker(NamedTuple):
         )
 
     def advanced(self, checked: int = 0, written: Sequence[int] = ()) -> "Marker":
-        """Return an updated copy of this record, which ``kvorum mirror`` uses to detect writes by
-        other clients to the destination cluster.
+        """Return a copy of this record with updated progress of ``kvorum mirror``.
 
-        `checked` is the revision up to which the mirror has searched for such writes. `written`
-        lists revisions that the mirror wrote itself; they are added to those already recorded.
+        `checked` is the revision up to which the mirror has checked the destination cluster for
+        writes by other clients. `written` lists the revisions of the mirror's own new writes.
         """
         checked = max(checked, self.checked)
         own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
@@ -123,7 +145,11 @@ class Markers:
         self._current = dict.fromkeys(self._keys, self._own)
         self.is_claimed = False
         self.source_revision = 0
-        """The sum of the source's revisions, which the next write records."""
+        """The latest known revision of the cluster being copied, summed over its partitions.
+
+        It is stored in the destination cluster with each write, so that a later run can detect that
+        the source was emptied or restored.
+        """
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
         """Return the progress marker that ``kvorum mirror`` stored in `partition` of the
@@ -132,10 +158,11 @@ class Markers:
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
-        """Check that ``kvorum mirror`` can copy keys to the destination cluster without overwriting
-        another client's data. Raise Stop if it cannot.
+        """Raise Stop if the destination cluster has a key, among those to be copied, that was
+        written by a client other than ``kvorum mirror``.
 
-        `revisions` maps each partition of the destination to the revision at which to read it.
+        Also raise Stop if another mirror has taken over, or if the source cluster's revision has
+        decreased. `revisions` maps each destination partition to the revision at which to read it.
         """
         markers = {}
         for partition, revision in revisions.items():
@@ -162,8 +189,8 @@ class Markers:
         """Register this process as the only ``kvorum mirror`` that may write the selected key
         prefix in the destination cluster. An earlier mirror process fails at its next write.
 
-        `revisions` maps each destination partition to its revision before this call. Writes up to
-        that revision will not be reported as conflicts.
+        `revisions` maps each destination partition to a revision. The mirror treats only later
+        writes by other clients as errors.
         """
         # Overwrite each partition's marker key. A mirror writes only if that key still has the
         # value that the same mirror stored.
@@ -188,10 +215,10 @@ class Markers:
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether the key change `entry` in the destination cluster is known not to conflict
-        with ``kvorum mirror``.
+        """Return whether ``kvorum mirror`` made the key change `entry` itself, or has already
+        checked that change.
 
-        A conflict is a write to a copied key by a client other than the mirror.
+        False means that another client may have changed the key in the destination cluster.
         """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -204,8 +231,8 @@ class Markers:
         """Write the key-value pairs `entries` to `partition` of the destination cluster, in one
         txn. Raise Stop if another ``kvorum mirror`` process has taken over the destination.
 
-        `large_key` announces a key that the caller will write next with `put`, because its value is
-        too large for a txn.
+        If the caller will next write a key with `put`, it must pass that key as `large_key`. That
+        write is then not mistaken for another client's.
         """
         # The txn also replaces the partition's marker key, and fails if that key was changed.
         # The marker names `large_key`, so that the later put is not reported as a conflict.
@@ -229,11 +256,11 @@ class Markers:
         return revision
 
     async def release(self) -> None:
-        """Delete the records in the destination cluster that show which keys ``kvorum mirror``
-        wrote.
+        """Delete the bookkeeping keys that this ``kvorum mirror`` process stored in the destination
+        cluster.
 
-        Call this after another client has changed a copied key. The next run of the mirror then
-        refuses to replace the existing keys unless ``--overwrite`` is given.
+        The next run then treats the copied keys as another client's data, and requires
+        ``--overwrite`` to replace them.
         """
         for entry in self._written.values():
             found = await self._destination.get(entry.key)

@@ -15,7 +15,10 @@ SAMPLES_MAX = 100_000
 
 @dataclass(slots=True)
 class Progress:
-    """The state and the counters of a mirror. The field names are those of the JSON output."""
+    """The state and counters that ``kvorum mirror`` prints while it copies keys between clusters.
+
+    With ``-o json``, the field names become the keys of the printed object.
+    """
 
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     compared: int = 0

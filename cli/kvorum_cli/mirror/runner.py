@@ -1,4 +1,6 @@
-"""Connects to both clusters, and runs a mirror or a comparison until it ends."""
+"""Run ``kvorum mirror``: connect to a source and a destination cluster, then either copy the
+source's keys to the destination or compare the keys of the two clusters.
+"""
 
 import asyncio
 import importlib.util
@@ -72,7 +74,10 @@ async def compare(
 
 
 class Runner:
-    """Runs a mirror until a signal arrives or, with `once`, until the first copy is complete."""
+    """Runs ``kvorum mirror``, which copies keys from one cluster to another.
+
+    It keeps copying changes until a signal stops it. With `once`, it stops after the initial copy.
+    """
 
     def __init__(
         self, source: Store, destination: Store, scope: Scope, display: Display, *, once: bool

@@ -23,8 +23,10 @@ class Scope:
         return key.startswith(self.prefix) and not key.startswith((MARKER_PREFIX, *self.excluded))
 
     async def scan(self, store: Store, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the keys that match this scope's prefix and none of its excluded prefixes, in key
-        order. Read them from the cluster `store` as of `revisions`.
+        """Yield the entries of the cluster `store` whose keys start with `self.prefix` and are not
+        excluded, in key order.
+
+        `revisions` maps each partition to the revision at which to read it.
         """
         async with aclosing(store.scan(self.prefix, revisions)) as entries:
             async for entry in entries:

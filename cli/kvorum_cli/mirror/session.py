@@ -146,9 +146,9 @@ class Session:
 
     async def _watch_destination(self, after: Revisions) -> None:
         """Watch the destination cluster, and raise Stop if a client other than ``kvorum mirror``
-        changes one of the keys being copied. The watch starts after the revisions in `after`.
+        changes one of the keys being copied.
 
-        If a key was deleted because its lease expired, copy the key again instead of raising Stop.
+        `after` maps each partition to the revision after which the watch starts.
         """
         markers: dict[int, tuple[int, Marker]] = {}
         async with aclosing(self._destination.watch(self._scope.prefix, after)) as watch:
@@ -159,6 +159,7 @@ class Session:
                         marker = await self._markers.read(partition, entry.revision)
                         markers[partition] = entry.revision, marker
                     if not markers[partition][1].covers(entry):
+                        # Raises Stop, unless a lease expiry in the destination deleted the key.
                         await self._handle_foreign_change(entry)
                 if changes.entries:  # etcd before 3.4.25 may report progress ahead of events
                     self._markers.record_checked(changes.position)

@@ -1,4 +1,8 @@
-"""Writes changes to the destination, in txns that fit its limits."""
+"""Write the changes that ``kvorum mirror`` copies to its destination cluster.
+
+The changes are grouped into txns that stay within that cluster's limits on request size and number
+of operations.
+"""
 
 import asyncio
 from collections import defaultdict
@@ -13,7 +17,11 @@ from kvorum_cli.mirror.scope import quoted
 from kvorum_cli.mirror.store import Entry, Invalid, LeaseMissing, Rejected, Store, partition_in
 
 TXN_KEYS_MAX = 126
-"""By default a txn has at most 128 compares and operations, and the marker key takes two."""
+"""The maximum number of keys that ``kvorum mirror`` copies in one txn.
+
+By default, a txn may have 128 compares and operations. The mirror needs two of them to check and
+update its own bookkeeping key.
+"""
 TXN_BYTES_MAX = 1 << 20
 
 
@@ -106,8 +114,10 @@ class Writer:
                 await self._write_alone(partition, batch[0])
 
     async def _write_alone(self, partition: int, entry: Entry) -> None:
-        """Write the large `entry` with a plain put, because a txn that contains it might exceed the
-        destination's request size limit.
+        """Copy one key-value pair, `entry`, to the destination cluster with a plain put request.
+
+        This is the fallback for a value that is too large for the txns in which keys are normally
+        copied.
         """
         await self._markers.write(partition, [], large_key=entry.key)
         try:

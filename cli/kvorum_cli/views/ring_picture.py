@@ -20,7 +20,9 @@ RADIUS, BAND, ARC, ARC_STEP = 250.0, 46.0, 9.0, 14.0
 CENTRE = MARGIN + RADIUS + 18
 NODES_LEFT, NODES_TOP, NODE_STEP, BAR_WIDTH = 2 * CENTRE + 24, 118, 44, 150
 GAP = 0.012
-"""The gap between two partitions, as an angle on the outer edge."""
+"""The gap between neighbouring partitions in the ring diagram, in radians, measured at the ring's
+outer edge.
+"""
 LABELLED_MAX = 128
 """The maximum number of partitions that are labelled with their numbers."""
 
@@ -56,8 +58,11 @@ def draw(view: RingView) -> str:
 
 
 def _style(nodes: int, paper: int) -> str:
-    """Return the CSS for the SVG picture of the partitions. `paper` selects the colour scheme: 0
-    for light, 1 for dark.
+    """Return the CSS for the SVG diagram of ``kvorum ring``, which shows the nodes that store each
+    partition.
+
+    `nodes` is the number of nodes; each gets its own colour. `paper` is 0 for the light theme and 1
+    for the dark theme.
     """
     rules = [
         f".paper{{fill:{PAPER[paper]}}}.none{{fill:{RULE[paper]}}}",

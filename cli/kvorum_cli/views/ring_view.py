@@ -1,7 +1,7 @@
-"""The partition placement that ``kvorum ring`` renders as a table, JSON or SVG.
+"""The data that ``kvorum ring`` displays as a table, JSON or SVG: which nodes store each partition.
 
-The partition table comes from the node with the most recent catalog. Leaders come from the group
-statuses. Nodes are sorted by name.
+The list of partitions comes from the node with the most recent cluster metadata. The leaders come
+from the status that the nodes report for each Raft group. Nodes are sorted by name.
 """
 
 from __future__ import annotations

@@ -74,8 +74,11 @@ class NodeView:
 
     @property
     def lag(self) -> int | None:
-        """The most committed log entries that the node has yet to apply in any partition, or None
-        if it follows no partition.
+        """The number of committed log entries that the node has not applied yet, in the partition
+        where it is furthest behind.
+
+        Partitions that the node leads do not count. None if there are no others, or if the node's
+        status is unknown.
         """
         lags = {} if self.status is None else self.status.lags(self.cluster)
         return max((lag for group, lag in lags.items() if group != CATALOG_GROUP), default=None)
@@ -179,7 +182,10 @@ class MemberView:
     zone: str = ""
     weight: int = 1
     partitions: int | None = None
-    """The target number of partitions, or None if the cluster has only one."""
+    """The number of partitions for which this member is assigned as a voter.
+
+    None if the cluster has only one partition.
+    """
 
 
 def member_views(membership: Membership, status: ClusterStatus) -> list[MemberView]:
