@@ -1,12 +1,13 @@
 """Derive blocking wrappers from async classes, such as `Client` from `AsyncClient`.
 
-Each class has a single, async implementation. Its blocking wrapper, or twin, lists the same names.
-Each method submits the original coroutine to the client's loop (see `_io.loop_thread`) and waits.
-Signatures are derived from the original, and `tests/unit/client/test_blocking.py` detects missing
-names.
+Each class has a single, async implementation. Its blocking wrapper, called its twin, declares the
+same method and property names. A method of the twin submits the original coroutine to the client's
+event loop (see `_io.loop_thread`) and waits for the result. Signatures are derived from the
+original, and `tests/unit/client/test_blocking.py` detects names that a twin lacks.
 
-A parameter that accepts either form is unwrapped with `asynchronous`. A function passed as an
-argument runs in the waiting thread.
+Some methods accept either an async object or its twin as an argument, for example a `Lock` or a
+`BlockingLock`. They call `asynchronous` to get the async object. A callback that is passed to a
+twin runs in the calling thread, not in the event loop.
 """
 
 import asyncio
@@ -250,7 +251,11 @@ class _Block:
 
 
 _begun = threading.local()
-"""Its `block` attribute is the `with` block that this thread started last."""
+"""Thread-local storage that passes the state of a `with` statement to `BlockingContext.__enter__`.
+
+Python looks up `__exit__` just before it calls `__enter__`. That lookup stores a new `_Block` in
+the `block` attribute.
+"""
 
 
 def _interrupted() -> tuple[type[BaseException], BaseException, None]:
@@ -390,7 +395,11 @@ class BlockingIterator(Iterator[T]):
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
         self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
-        """The pending fetch. It survives an interrupt, so that the next reader gets its result."""
+        """The unfinished request for the next page of items, if any, under the key "page".
+
+        It is kept after a `KeyboardInterrupt`, so that no items are lost if the iteration
+        continues.
+        """
         self._original: AsyncIterator[T] | None = original
         self._thread = thread
         self._items: Iterator[T] = iter(())

@@ -1,11 +1,13 @@
 """The `backup` method of `AsyncClient`.
 
-The client reads each group's revision linearizably. A node then opens a view at that revision or a
-later one, so that no acknowledged write is missing. With several groups this happens under a
-`global_read_lock`, so all views show the same moment and contain only whole transactions. Writers
-wait for these few round trips; readers do not. The views are copied afterwards.
+The client reads each Raft group's revision linearizably. A node then opens a read-only snapshot of
+the group's data at that revision or a later one, so that no acknowledged write is missing.
 
-If a node fails, the backup must restart, because no other node has a view of the same moment.
+With several groups, this happens under a `global_read_lock`. All snapshots therefore show the same
+moment and contain only whole transactions. Writers wait for these few round trips; readers do not.
+The snapshots are copied after the lock is released.
+
+If a node fails, the backup must restart, because no other node has a snapshot of the same moment.
 """
 
 import asyncio
@@ -51,7 +53,10 @@ from kvorum_proto.wire.stream import StreamBroken
 T = TypeVar("T")
 
 STEP_SECONDS_MIN = 15.0
-"""The minimum deadline per step. A node may wait 10 seconds for its state to catch up."""
+"""The minimum timeout, in seconds, for each step of a backup, such as receiving one chunk.
+
+It exceeds the 10 seconds that a node may wait for its replica to reach the requested revision.
+"""
 
 
 class BackupFile(Protocol):
@@ -65,7 +70,9 @@ class BackupFile(Protocol):
 
 
 PAUSE_SECONDS = 0.05
-"""The delay before retrying to find the leaders or to lock the groups."""
+"""The seconds to wait before a backup tries again to find its source nodes or to open snapshots on
+them.
+"""
 
 
 @dataclass(frozen=True, slots=True)

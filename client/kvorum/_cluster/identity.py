@@ -14,7 +14,7 @@ NODE_SECONDS_MIN = 1.0
 
 
 class IdentityMethods(KeyValue):
-    """Identity methods of `AsyncClient`."""
+    """Provides `AsyncClient.whoami`, which returns the user that the client is authenticated as."""
 
     async def whoami(self, *, timeout: Duration | None = None) -> Identity:
         """Return the user that this client acts as, and whether auth is enabled.

@@ -1,8 +1,8 @@
 """The methods of `AsyncClient` that change the cluster's membership.
 
-A call sets the target state and returns once the catalog has recorded it. The cluster then
-converges in small steps, and `membership` reports the progress. All calls are idempotent and need
-no session, so they can be retried after `UnknownOutcome`.
+A call returns once the cluster has durably recorded the desired membership. The cluster then
+carries out the change in small steps, and `membership` reports the progress. All calls are
+idempotent, so they can be retried after `UnknownOutcome`.
 """
 
 from dataclasses import replace

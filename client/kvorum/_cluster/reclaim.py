@@ -1,4 +1,4 @@
-"""Requests that make nodes return the disk space of compacted history. `dial` opens a stream."""
+"""Ask the nodes to free the disk space that compacted history still occupies."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,9 @@ async def reclaim_space(
 
 
 def _unreachable(status: ClusterStatus) -> list[ReclaimedSpace]:
-    """Return a failed result for each member that did not report its status."""
+    """Return a `ReclaimedSpace` with an "unreachable" error for each cluster member that did not
+    respond to the status request.
+    """
     responded = {node.identity for node in status.nodes}
     members = {
         member.identity: member

@@ -7,15 +7,23 @@ from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_d
 
 CATALOG_GROUP = 0
 FILES_MIN = 4096
-"""A node needs a file descriptor for each client, peer, log segment and table file."""
+"""The lowest open-file limit of a node that does not cause a warning.
+
+A node needs a file descriptor for each client, peer, log segment and table file.
+"""
 QUOTA_PART_MAX = 0.8
 FILES_PART_MAX = 0.8
 SYNC_PART_MAX = 0.1
-"""A fraction of the election timeout. Slower log syncs risk leader changes."""
+"""The longest log fsync that does not cause a warning, as a fraction of the election timeout.
+
+Slow fsyncs can cause leader changes.
+"""
 CLOCKS_APART_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
 SHARED_BACKUPS_LEVEL = 5
-"""Below this feature level, only the node that served a backup knows its time."""
+"""The cluster feature level (see ``kvorum cluster level``) from which every node knows when the
+last backup was made. At lower levels, only the node that served the backup knows this.
+"""
 DAY_SECONDS = 86_400
 
 

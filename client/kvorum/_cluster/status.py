@@ -240,7 +240,9 @@ async def compare_states(
     loop = asyncio.get_running_loop()
     deadline = loop.time() + wait_timeout
     queried: dict[int, tuple[int, int]] = {}
-    """By group: the leader's term and last log index when the comparison was requested."""
+    """Maps each Raft group to its leader's (term, last log index) at the time when this function
+    asked that leader to compare the data of the group's replicas.
+    """
     found: dict[int, StateComparison] = {}
     while True:
         status = await cluster_status(dial, endpoints, timeout, cluster_id)

@@ -1,7 +1,7 @@
 """The methods of `AsyncClient` that manage users, roles and authentication.
 
-When auth is enabled they require the `users` capability. A call returns once the catalog has
-recorded the change, and every node enforces it within two seconds. Calls can be retried, but
+When auth is enabled they require the `users` capability. A call returns once the cluster has
+committed the change, and every node enforces it within two seconds. Calls can be retried, but
 removing something that no longer exists is rejected.
 """
 
@@ -91,8 +91,8 @@ class UserMethods(KeyValue):
     ) -> None:
         """Change or remove a user's password, invalidating the old tokens and connections.
 
-        A user who has a password may replace it without the `users` capability. If this client logs
-        in as that user, it continues with the new password.
+        Users may replace their own existing password without the `users` capability. If this client
+        logs in with the password that is being replaced, it switches to the new one.
 
         Args:
             name: The name of the user.

@@ -1,13 +1,17 @@
-"""Load balancing for requests that any replica can serve.
+"""Load balancing for reads that any replica can serve.
 
-`"sticky"` uses the normal route search: one node serves until it fails. The other modes spread a
-route over the nodes that hold its group, preferring the lowest DNS priority. `"round_robin"` uses
-them in turn, and `"least_loaded"` prefers the node with the fewest pending requests from this
-client. Queued requests are divided in bulk, so a thousand reads become one frame per node.
+There are three modes:
 
-Only healthy nodes get a share (see `node_health`). An ejected node gets a probe: a request that is
-also sent to another node, so that no caller depends on it. If no node is healthy, the route falls
-back to the normal search.
+- `"sticky"` sends all reads of a Raft group to one node, until that node fails.
+- `"round_robin"` uses the nodes that have a replica of the group in turn.
+- `"least_loaded"` prefers the node with the fewest pending requests from this client.
+
+The last two modes prefer the nodes with the lowest DNS SRV priority. They divide the queued reads
+in bulk, so a thousand reads become one message per node.
+
+A node that has failed is excluded from load balancing for a while (see `node_health`). It then gets
+one read as a test. That read is also sent to another node, so that no caller depends on the failed
+node. If no node is healthy, the client tries the nodes one by one, as in the `"sticky"` mode.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -36,8 +40,9 @@ class Balancer:
         self._jitter = jitter
 
     def adopt(self, route: Route) -> None:
-        """Enable load balancing for `route`, a new queue of reads that any replica may serve. Do
-        nothing if the client's balancing mode is "sticky".
+        """Configure the new request queue `route` to distribute its reads over several replicas.
+
+        Do nothing if the client is configured to read from a single node ("sticky" balancing).
         """
         if self._spreads:
             route.is_spread = True
@@ -82,10 +87,9 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Divide the reads in the queue `route` among the connections `targets`.
+        """Distribute the reads that are queued in `route` over the connections `targets`.
 
-        Yield one connection at a time, with `route.share` set to the number of reads that the
-        caller must send on it.
+        Yield each chosen connection. The caller must then send the next `route.share` reads on it.
         """
         # `links` has the connections to all replicas, in round-robin order; `targets` is a subset.
         # Use the least loaded target first. If loads are equal, follow the round-robin order.
@@ -102,10 +106,10 @@ class Balancer:
             yield link
 
     def requeue_from_silent(self, calls: Iterable[Request], now: float) -> None:
-        """Queue the overdue requests `calls` for resending if their nodes have stopped responding.
+        """Queue each overdue request in `calls` for resending if all nodes to which it was sent
+        have stopped responding.
 
-        First mark each node that has been silent for too long as possibly failed. Then queue a
-        request only if every node to which it was sent has that mark.
+        This method also marks those nodes as possibly failed.
         """
         for call in calls:
             for link in call.carriers:

@@ -1,10 +1,12 @@
-"""The state of one request, from the method call to the response.
+"""The state of one client request (a "call"), from the method call to the response.
 
-A call is queued until a link sends it. Each link that has sent it and has not received a response
-is one of its carriers. A response settles the call. After a rejection that guarantees that the
-request was never appended to the log, the call counts as unsent. A broken stream makes a write
-permanently uncertain: only a response for the same (session, sequence) resolves it, and without one
-the caller gets `UnknownOutcome`.
+A call waits in a queue until it is sent on a connection. After retries, it may await a response on
+several connections, which are called its carriers.
+
+If a node's rejection guarantees that the request was never appended to the log, that attempt counts
+as not sent. If a connection breaks while it carries a write, the write may have been applied, and a
+later rejection does not prove otherwise. The client learns the outcome only from a result for the
+same session id and sequence number. Without such a result, the caller gets `UnknownOutcome`.
 """
 
 from __future__ import annotations
@@ -206,7 +208,9 @@ class CommandCall(Call):
 
     @property
     def maybe_applied(self) -> bool:
-        """Whether the write may have been applied, because an attempt is in flight or was lost."""
+        """Whether the write may have been applied: it was sent, and a response is still pending or
+        was lost.
+        """
         return self.uncertain or bool(self.carriers)
 
     def encode_with(self, session: ClientSession) -> None:
@@ -261,7 +265,7 @@ class CommandCall(Call):
 
 
 Request: TypeAlias = CommandCall | QueryCall
-"""Any call."""
+"""The type of any client request: a write or a read."""
 
 
 def session_opening(waiting: CommandCall) -> CommandCall:

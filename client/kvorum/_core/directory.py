@@ -1,10 +1,15 @@
-"""The client's endpoints, what is known about them, and the search for a group's leader.
+"""The client's list of nodes, and its search for the leader of a Raft group.
 
-Three sources identify a leader, in order of trust: a response from the leader, the hint in a
-rejection, and the partition table in a hello. The last two may be outdated. The search therefore
-skips hints to nodes that are down or silent, and follows only a few hints in a row. It then tries
-the nodes that hold the group one by one, and after `LOST_STEPS` all nodes, because the table may be
-wrong.
+The client learns who leads a group from three sources, the most reliable first:
+
+1. A response from the leader itself.
+2. A hint: the leader's address in another node's rejection.
+3. The partition table that a node sends when a connection opens.
+
+The last two may be outdated. The search therefore skips hints to nodes that are down or
+unresponsive, and follows only a few hints in a row. It then tries the nodes that have a replica of
+the group, one by one. After `LOST_STEPS` attempts it tries all nodes, because the partition table
+may be wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,15 +25,22 @@ from kvorum_proto.net.endpoints import Answer, DnsName, Endpoint
 SEARCH_SECONDS = 0.010
 """The delay between steps of a leader search. Jitter adds up to the same amount."""
 FAST_STEPS = 200
-"""The number of steps before a search slows down. They take about three seconds, which covers
-several elections with the default timeouts.
+"""The number of attempts to find a group's leader before the client starts to back off.
+
+These attempts take about three seconds, which covers several elections with the default timeouts.
 """
 SEARCH_GROWTH, SEARCH_SECONDS_MAX = 1.1, 0.2
-"""The factor by which each further step increases the delay, and the longest delay."""
+"""The backoff between attempts to find a group's leader: the factor by which the delay grows with
+each attempt, and the longest delay in seconds.
+"""
 LOST_STEPS = 24
-"""After this many failed steps, a search includes nodes that are not known to hold the group."""
+"""The number of failed attempts to find a group's leader after which the client also tries nodes
+that are not known to have a replica of the group.
+"""
 PROBE_SECONDS = 0.250
-"""The time allowed for an untrusted target to respond to a probe, or for a link to open."""
+"""The seconds that a search for a group's leader waits for one node to connect or respond, before
+it tries the next node.
+"""
 
 
 def search_delay(steps: int) -> float:
@@ -56,7 +68,9 @@ class Directory:
         """The DNS priority of each resolved address."""
         self._members: set[str] = set()
         self._may_forget = False
-        """Whether some endpoints may no longer be listed by any source."""
+        """Whether `forget` needs to check for obsolete node addresses. Set when the client receives
+        a new member list or DNS result.
+        """
         self._jitter = jitter
         self._leaders: dict[int, str] = {}
         self._holders: dict[int, tuple[str, ...]] = {}
@@ -270,11 +284,11 @@ class Directory:
             route.search(now + search_delay(route.steps) * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Follow a leader hint: direct future requests of `route` to `address`, which a node has
-        reported as the leader's address. `route` is the request queue of one Raft group.
+        """Send the future requests of the queue `route` to `address`, which a node has reported as
+        the Raft leader's address. Return whether this was done.
 
-        Return whether the hint was followed. The hint is ignored if `address` is empty, if that
-        node is unresponsive or cannot be dialed yet, or if any replica can serve the requests.
+        Do nothing if `address` is empty or that node is currently unavailable. Also do nothing for
+        a queue of stale reads, because those need no leader.
         """
         if not address or route.any_replica:
             return False

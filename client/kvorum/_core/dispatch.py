@@ -1,13 +1,15 @@
-"""The sans-I/O state machine that turns calls into frames and responses into results.
+"""The client's state machine, which turns requests into messages and responses into results.
 
-The shell reports events (a call, an opened or broken stream, a frame, a tick) and fetches actions
-(frames to write, links to open). Tests and simulators therefore drive the same object as
+This module does no I/O. The I/O layer, called the shell, reports events to it: a new request, an
+opened or broken connection, a received message or a timer tick. The shell then fetches the messages
+to send and the connections to open. Tests and simulators therefore drive the same object as
 production. `now` is a monotonic time in seconds, and `jitter` returns numbers in [0, 1).
 
 Invariants:
 
-* A pending call is queued in its route, waits for a retry, or has a carrier.
-* A command that may have been applied is always resent with the same (session, sequence).
+* A pending request is in its Raft group's send queue (a `Route`), waits for a retry, or awaits a
+  response on a connection.
+* A write that may have been applied is always resent with the same session id and sequence number.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -47,7 +49,10 @@ SWEEP_SECONDS = 0.050
 """The interval between deadline checks. A timer per call would cost more than the call."""
 
 CONTACT_GROUP = -1
-"""Calls on this route are never sent; the first hello from any node settles them."""
+"""A dummy Raft group number for requests that only wait until the client is connected.
+
+Such requests are never sent. They complete when the first handshake arrives from any node.
+"""
 
 
 class ProtocolViolation(Exception):
@@ -82,7 +87,10 @@ class Dispatcher:
         self._wrong_cluster = ""
         self._is_closed = False
         self._principal = 0
-        """The number of the user that the nodes authenticated this client as."""
+        """The numeric id of the user that this client is authenticated as, or 0 if it is anonymous.
+
+        Nodes report it in their handshake.
+        """
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
         self.table_type: Callable[[PartitionTable], RoutingTable] = RoutingTable
@@ -396,11 +404,10 @@ class Dispatcher:
         yield from packer.rest()
 
     def _links_for(self, route: Route, now: float) -> Iterator[Link]:
-        """Yield a connection for each batch of the requests that are queued for one Raft group.
+        """Yield connections on which to send the requests that are queued in `route`.
 
-        `route` holds the queued requests. The caller must send one batch after each yield. The same
-        connection may be yielded repeatedly. The iteration ends when no request is left or no
-        connection is usable.
+        After each yield, the caller must remove some requests from the queue and send them on that
+        connection. The iteration ends when the queue is empty or no connection is usable.
         """
         if route.is_spread:
             for link in self._balancer.to_dial(route, now):

@@ -1,8 +1,8 @@
 """Parse the configured endpoints into node addresses and DNS names.
 
-An address is `host:port` and identifies a link, so duplicates are removed. Syntax errors are
-reported here, with the offending part; reachability is checked later. `kvorum_proto.net.endpoints`
-defines the syntax.
+An address has the form `host:port`. Duplicate endpoints are removed. Syntax errors are reported
+here, with the offending part; reachability is checked later. `kvorum_proto.net.endpoints` defines
+the syntax.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,11 @@
-"""Batch the requests that are queued for a group into frames.
+"""Batch a client's queued requests into frames, the messages that it sends to a node.
 
-All queued requests for one node are sent together, because system calls, wake-ups and fsyncs are
-paid per frame. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
-request is sent alone. Commands are already encoded (see `call`), so a batch is a concatenation.
-Urgent commands go first, in a separate proposal, so that a busy node can admit them.
+All queued requests for one node are sent together, because each frame costs system calls, wake-ups
+and an fsync. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
+request is sent alone. Writes are already serialized (see `call`), so a batch is a concatenation.
+
+Urgent writes, such as lease renewals, come first in a frame and form a separate batch that is
+marked as urgent. An overloaded node can then accept that batch while it rejects the other writes.
 """
 
 from collections import deque
@@ -83,8 +85,10 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return the messages that still have to be sent, as one `(connection, bytes)` pair per
-        node. The messages are not removed from this object.
+        """Return a `(connection, bytes)` pair for each connection's send buffer.
+
+        The bytes are the concatenated messages that `add` has buffered. The buffers are not
+        cleared.
         """
         return self._frames.items()
 

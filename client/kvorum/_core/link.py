@@ -1,8 +1,11 @@
-"""The state of one endpoint: its stream, its requests in flight and its reconnect backoff.
+"""The state of the client's connection to one node, which is called a link.
 
-A link is IDLE, OPENING or READY. FOREIGN is final and means that the node belongs to another
-cluster. A READY link whose responses are overdue is suspect, because the process may be stopped or
-the network may be down. Only a received frame clears that flag.
+The state includes the requests in flight and the reconnect backoff. A link is IDLE, OPENING, READY
+or FOREIGN. FOREIGN is final and means that the node belongs to another cluster.
+
+If the responses on a READY link are overdue, the link's `suspect` flag is set, because the node may
+be stopped or the network may be down. The flag stays set until the node sends a message or the
+connection is closed.
 """
 
 import enum
@@ -13,16 +16,20 @@ from kvorum._core.node_health import NodeHealth
 RETRY_MIN, RETRY_MAX = 0.010, 1.0
 """The bounds of the reconnect delay, in seconds."""
 SILENCE_SECONDS = 0.5
-"""How long a node with pending requests may be silent. This is the shortest default election
-timeout, before which there can be no other leader.
+"""The seconds without a response after which the client suspects a node and tries another.
+
+It equals the shortest default election timeout. Trying earlier would be useless, because a failed
+leader would not have been replaced yet.
 """
 ROUND_TRIP_SECONDS_MAX = 1.0
 DEAD_STREAM_SECONDS = 3.0
-"""A suspect stream is replaced after this much silence. It may be broken without any error, for
-example by a forked process.
+"""The seconds without any message from an unresponsive node after which the client closes the
+connection and opens a new one.
+
+This is needed because a connection can break without reporting an error, for example after a fork.
 """
 AVOID_SUSPECT_SECONDS = 1.0
-"""How long a search prefers other endpoints to one that was silent."""
+"""The seconds for which the client prefers other nodes after a node has stopped responding."""
 
 
 def backoff(attempts: int, jitter: float) -> float:
@@ -75,8 +82,8 @@ class Link:
         self.failures = 0
         self.received_at = 0.0
         self.round_trip = 0.0
-        """An upper bound of the network round trip in seconds: the fastest response on this stream.
-        It is added to every silence timeout.
+        """An estimate of the network round trip: the shortest response time on this connection, in
+        seconds. The client waits this much longer before it considers the node unresponsive.
         """
         self.health = NodeHealth()
         self.suspect = False
@@ -84,7 +91,7 @@ class Link:
         self.congested = False
         self.reason = ""
         self.unwanted = False
-        """Requests that the shell close the stream."""
+        """Whether the client's I/O layer should close this connection."""
         self.last_id = 0
         self.in_flight: dict[int, Request] = {}
 

@@ -2,8 +2,10 @@
 
 The namespace `team-a` consists of the keys that start with `team-a/`. Higher layers are unaware of
 it: the prefix is added to requests and partition lookups, and stripped from responses and events.
-Recipe keys start with a zero byte and pass unchanged, because their name already contains the
-prefix (see `_recipes.recipe`).
+
+The internal keys of locks, elections and queues start with a zero byte and are not translated. Each
+such key contains the name of its lock, election or queue, and that name already has the prefix (see
+`_recipes.recipe`).
 """
 
 from collections.abc import Iterable

@@ -22,7 +22,9 @@ class NodeHealth:
 
     def __init__(self) -> None:
         self.is_good = True
-        """Whether the node gets its share of requests."""
+        """Whether the node is included in load balancing. False from a failure until the node
+        responds successfully again.
+        """
         self._ejections = 0
         self._until = 0.0
         self._restored_at = 0.0

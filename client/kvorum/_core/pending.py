@@ -84,11 +84,12 @@ class PendingCalls:
     def expire(self, session: ClientSession) -> None:
         """Mark the client session `session` as expired.
 
-        Pending writes that were certainly not applied are removed from the session, so that they
-        can be resent in a new one. Writes that may have been applied stay in the expired session.
-        The cluster's response to each of those will report the expiry.
+        Detach its pending writes that were certainly not applied, so that they can be resent in a
+        new session. Writes that may have been applied are left unchanged.
         """
         session.expired = True
+        # A new session would not detect a duplicate of a write that may have been applied. The
+        # dispatcher fails such a write with `UnknownOutcome` when the cluster rejects its retry.
         for call in self.calls:
             if isinstance(call, CommandCall) and call.session is session and not call.maybe_applied:
                 call.leave_session()

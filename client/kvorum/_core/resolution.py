@@ -15,11 +15,18 @@ TTL_SECONDS_MIN, TTL_SECONDS_MAX = 1.0, 300.0
 REFRESH_SECONDS_MIN = 0.5
 """The minimum interval between lookups of one name, however many endpoints fail."""
 RETRY_SECONDS_MAX = 2.0
-"""Shorter than the default call timeout, so that an earlier DNS outage does not fail a call."""
+"""The longest delay, in seconds, before a failed DNS lookup is retried.
+
+It is shorter than the default request timeout, so that a request made after DNS has recovered does
+not time out while it waits for the next lookup.
+"""
 ADDRESSES_MAX = 256
 """The maximum number of addresses per name; further records are ignored."""
 ZERO_WEIGHT = 0.01
-"""Replaces weight 0, which means a very small chance next to other weights (RFC 2782)."""
+"""The weight to use for a DNS SRV record whose weight is 0.
+
+RFC 2782 gives such a record a very small chance of being selected before the others.
+"""
 
 
 class _NameState:
@@ -88,8 +95,9 @@ class Resolution:
             known.due_at = min(known.due_at, max(now, known.started_at + REFRESH_SECONDS_MIN))
 
     def priorities(self) -> dict[str, int]:
-        """Return the DNS priority of each resolved address. The addresses are in the order in which
-        the client should try them.
+        """Return a dict from each resolved address to its DNS SRV priority.
+
+        The dict's keys are in the order in which the client should try them.
         """
         found: dict[str, int] = {}
         for known in self._names.values():

@@ -1,13 +1,15 @@
-"""The route to one group: its queued calls and the link that they are sent to.
+"""A route: the client's queue of requests for one Raft group, and the node to send them to.
 
-A route sends to its target. A target is trusted if it has responded for the group or was reported
-as the leader. An untrusted target gets a single call, the probe, until it responds, so a leader
-search costs one rejected request per step however many calls wait. Without a target, the route
-tries candidates in round-robin order every 10 to 20 ms, and less often during a long outage.
+That node is called the target. The target is trusted if it has served a request for the group or
+was reported as the leader. An untrusted target gets only one request until it responds. Trying a
+wrong node therefore costs one rejected request, however many are queued. Without a target, the
+client tries the nodes in round-robin order, one every 10 to 20 ms, and less often during a long
+outage.
 
-A group's commands and linearizable queries share a route, because both need the leader. Stale reads
-have a separate route on which any replica is trusted. That route may be spread over all replicas
-(see `balancing`); it then has a target only while no replica is healthy.
+A group's writes and linearizable reads share a route, because both need the leader. Stale reads
+have a separate route, on which any replica is trusted. With load balancing (see `balancing`), that
+route uses all healthy replicas instead of a single target. If no replica is healthy, it falls back
+to trying one target at a time.
 """
 
 from collections import deque
@@ -19,12 +21,17 @@ from kvorum._core.node_health import NodeHealth
 from kvorum._core.session import ClientSession
 
 REDIRECTS_MAX = 3
-"""The number of consecutive leader hints to follow before searching."""
+"""The maximum number of consecutive redirects to another leader that the client follows.
+
+After that, the client looks for the leader by trying the nodes one by one.
+"""
 LOG_TIME_SECONDS = 3.0
-"""How long a reported log time may be extrapolated."""
+"""The seconds for which the client uses a timestamp from the Raft leader to estimate the leader's
+current clock. An older timestamp is ignored.
+"""
 NEVER = float("-inf")
 ALL_WAITING = 1 << 30
-"""The share that includes all queued requests."""
+"""A value of `Route.share` that means "no limit": send all queued requests to the same node."""
 
 
 class Route:
@@ -81,16 +88,27 @@ class Route:
         self.steps = 0
         """The number of endpoints tried since the group last responded."""
         self.term = self.revision = 0
-        """The group's consensus term and revision, according to its latest response."""
+        """`term` is the Raft term in the group's latest response, and `revision` is the revision in
+        that response.
+        """
         self.log_time = 0
         self.log_time_received_at = NEVER
         self.is_spread = False
         self.rejections: dict[Link, NodeHealth] = {}
-        """For a spread route: the health of the nodes that rejected requests for this group."""
+        """Maps the connection to each node that has rejected this group's reads to a record of
+        whether the node is still excluded from load balancing. Used only if the reads are load
+        balanced.
+        """
         self.share = ALL_WAITING
-        """The number of requests to send to the next node."""
+        """The maximum number of queued requests to send in the next message.
+
+        The load balancer sets it to divide reads among the replicas.
+        """
         self.is_probing = False
-        """Whether the next request is a probe, which is also sent to another node."""
+        """Whether the next read tests if a failed node has recovered.
+
+        A healthy node gets the same read, so that the caller does not depend on the failed node.
+        """
 
     def has_work(self) -> bool:
         """Return whether any call is queued."""

@@ -1,8 +1,8 @@
-"""Map keys, ranges and txns to groups.
+"""Find the Raft groups that store a key, a key range or the keys of a txn.
 
-A key's token (see `kvorum_proto.wire.tokens`) selects its partition in the table from the nodes.
-Keys never change partition and partitions never change group, so the table never becomes stale.
-Only the placement of replicas changes, which `directory` tracks.
+Each key is hashed to a 64-bit number, its token (see `kvorum_proto.wire.tokens`). The nodes send
+the client a partition table, which maps ranges of tokens to groups. That mapping never changes, so
+the table never becomes stale. Only the nodes that store a group change, which `directory` tracks.
 """
 
 from bisect import bisect_right

@@ -5,8 +5,10 @@ for the following ones, so concurrent writes are invisible. A stale scan may rea
 any replica; the dispatcher skips replicas that have not reached the revision.
 
 Keys are distributed by hash, so a range generally spans all groups, and their items are merged by
-key. Items stay in pages until they are consumed, because a thread switch costs the same for a page
-as for an item.
+key.
+
+The results are passed on as whole pages, not as single items. The blocking client receives them
+from a background thread, and so needs only one thread switch per page.
 
 Each page is a new list. A consumer that clears it releases the items while the scan is suspended.
 """
