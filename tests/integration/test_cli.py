@@ -143,8 +143,8 @@ def test_txn_above_the_operation_limit_runs_as_a_transaction(kvorum: Shell, tmp_
     assert len(kvorum("scan", "--prefix", "many/").splitlines()) == 600
     many.write_text(many.read_text() + " put many/0 1 ttl 5\n")
     line = kvorum("txn", "--file", str(many), code=5)
-    assert "transaction_operations_max (128); a larger txn is normally sent" in line
-    assert "not possible with a lease" in line
+    assert "transaction_operations_max (128); a txn that uses a lease" in line
+    assert "must fit in one request" in line
 
 
 def test_huge_input_is_rejected_in_one_short_line(kvorum: Shell, tmp_path: Path) -> None:

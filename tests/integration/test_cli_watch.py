@@ -57,7 +57,7 @@ def test_exec_runs_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) ->
     kvorum("watch", KEY, "--from", begin, "--limit", "1", "-o", "json", "--exec", f"cat > {log}")
     assert json.loads(log.read_text())["value"] == "blue"
     failed = kvorum("watch", KEY, "--from", begin, "--exec", "exit 9", code=9)
-    assert "the command failed with exit code 9 at revision " in failed
+    assert "the --exec command failed with exit code 9 at revision " in failed
     assert "exit code 137" in kvorum(
         "watch", KEY, "--from", begin, "--exec", "kill -9 $$", code=137
     )

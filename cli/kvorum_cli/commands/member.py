@@ -236,10 +236,10 @@ def remove(name: str, wait: bool) -> None:
         if is_expected and is_member and membership.level < EXPECTED_FIRST_LEVEL:
             raise Stop(
                 Exit.REFUSED,
-                f"cannot remove {name}: a member and its pending replacement both have this name, "
-                "and both would be removed; to cancel only the replacement, first raise the "
-                f"cluster's feature level from {membership.level} to at least "
-                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level'",
+                f"cannot remove {name}: both a member and the new node that will replace it have "
+                f"this name; raise the cluster's feature level from {membership.level} to at least "
+                f"{EXPECTED_FIRST_LEVEL} with 'kvorum cluster level', then run this command once "
+                "to cancel the replacement, or twice to remove the member too",
             )
         await client.remove_member(name)
         return is_expected

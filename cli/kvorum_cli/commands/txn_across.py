@@ -76,8 +76,8 @@ def check_operation(operation: Operation, reason: str) -> None:
         )
     raise Stop(
         Exit.REFUSED,
-        f"txn: {reason}; a larger txn is normally sent as several requests, but that is not "
-        f"possible with {problem}; split the txn into smaller ones, or do not use {problem}",
+        f"txn: {reason}; a txn that uses {problem} must fit in one request, so split it into "
+        f"smaller txns or do not use {problem}",
     )
 
 

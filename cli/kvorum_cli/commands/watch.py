@@ -175,8 +175,8 @@ async def run_for(
         place = str(event.revision) if len(places) == 1 else f"'{json.dumps(places)}'"
         raise Stop(
             code,
-            f"the command failed with exit code {code} at revision {event.revision}, so the watch "
-            f"stopped; to continue watching, resume with --from {place}",
+            f"the --exec command failed with exit code {code} at revision {event.revision}, so the "
+            f"watch stopped; to retry this event and continue, resume with --from {place}",
         )
 
 
