@@ -5,9 +5,16 @@ certificate names the same user, so a client never acts as a user other than the
 """
 
 PREFIX = "user."
-"""Tokens do not contain a dot."""
+"""The prefix of an encoded user name, which a client sends while it has no login token.
+
+A login token never contains a dot, so it cannot be mistaken for an encoded user name.
+"""
 NAME_BYTES_MAX = 100
-"""More than any user name has, and little enough for the first line of a stream."""
+"""The maximum number of bytes of a user name that a client sends in place of a login token.
+
+Every valid user name is shorter. The limit ensures that the name fits in the line of text with
+which a client opens a connection.
+"""
 
 
 def claim_of(user: str) -> str:

@@ -4,9 +4,16 @@ HOUR_SECONDS = 3600
 DAY_SECONDS = 86_400
 WARNING_SECONDS = 30 * DAY_SECONDS
 SHORT_LIVED_SECONDS = 8 * DAY_SECONDS
-"""A certificate with a shorter lifetime is assumed to be renewed automatically."""
+"""The lifetime below which a certificate counts as short-lived.
+
+Such a certificate is assumed to be renewed automatically, so the expiry warning is given only when
+the renewal is overdue.
+"""
 OVERDUE_PART = 0.25
-"""Renewal tools act when a half or a third of the lifetime is left."""
+"""The fraction of a short-lived certificate's lifetime that remains when the expiry warning starts.
+
+Renewal tools act earlier, when a half or a third of the lifetime remains.
+"""
 
 
 def is_renewal_due(begins: float, ends: float, now: float) -> bool:

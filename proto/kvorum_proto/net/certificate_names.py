@@ -14,7 +14,7 @@ from kvorum_proto.shorten import shorten
 
 NODE_SUFFIX = ".node.kvorum.internal"
 SAN_KINDS = ("URI", "DNS", "email")
-"""Spelled as OpenSSL prints them."""
+"""The supported types of subject alternative name (SAN), spelled as OpenSSL prints them."""
 
 
 @dataclass(frozen=True, slots=True)

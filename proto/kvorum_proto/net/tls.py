@@ -18,7 +18,11 @@ LOAD_ATTEMPTS = 3
 """The number of load attempts if the files change during loading."""
 
 PROTOCOLS = ["kvorum/1", "h2", "http/1.1"]
-"""ALPN protocols by preference. Proxies offer both HTTP versions, and gRPC needs h2."""
+"""The application protocols that a server accepts in the TLS handshake (ALPN), in order of
+preference.
+
+HTTP/2 (``h2``) precedes HTTP/1.1 because a proxy may offer both, and gRPC works only over HTTP/2.
+"""
 
 ANY_NODE = "*" + NODE_SUFFIX
 """A server name that accepts the certificate of any node."""
@@ -76,7 +80,9 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """The TLS contexts and PEM data that were loaded from one version of the files."""
+    """The TLS contexts and PEM data that were loaded together from the CA, certificate and key
+    files.
+    """
 
     client: ssl.SSLContext
     any_host: ssl.SSLContext | None = None
@@ -174,10 +180,10 @@ class Tls:
 
 
 class _ServerObject(ssl.SSLObject):
-    """A server-side ``SSLObject`` that makes sure that the client receives a TLS alert when the
-    client's certificate is rejected.
+    """A server-side ``SSLObject`` that delays the error for a rejected client certificate, so that
+    the TLS alert is sent to the client first.
 
-    Event loops drop the connection, including unsent data, as soon as a handshake fails.
+    Without the delay, the event loop would close the connection before sending the alert.
     """
 
     _refusal: ssl.SSLCertVerificationError | None = None

@@ -1,1 +1,3 @@
-"""Formats that clients and nodes share: framing, backup files, key tokens and transaction ids."""
+"""Formats that clients and nodes share: message framing, backup files, the hashes that assign keys
+to partitions, and transaction ids.
+"""

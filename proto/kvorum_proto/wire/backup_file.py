@@ -9,9 +9,13 @@
                create revision (8)  mod revision (8)  version (8)  lease (8)  key  value
     lease    = id (8)  ttl in milliseconds (8)  ending (1)  private (1)  [owner (8)]
 
-Integers are big-endian. The file starts with one HEADER block (a ``BackupHeader``). Each group then
-has one GROUP block (a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks.
-Each holds ``count`` leases or items, sorted by ID or key across the group's blocks. One TRAILER
+Sizes are in bytes, and integers are big-endian. The ``ending`` flag marks a lease that has expired
+or was revoked, but still has keys to delete. The ``private`` flag marks a lease that was created
+for a single key with a TTL. ``owner`` is the numeric id of the lease's user.
+
+The file starts with one HEADER block (a ``BackupHeader``). Each Raft group then has one GROUP block
+(a ``BackupGroup``), any number of LEASES blocks and any number of ITEMS blocks. A LEASES or ITEMS
+block holds ``count`` records. Within a group, leases are sorted by ID and items by key. One TRAILER
 block (a ``BackupTrailer``) ends the file with the totals. Format 1 had no leases.
 
 A block's digest is the BLAKE2b-128 of the previous digest and the block's other bytes; the chain
@@ -39,7 +43,11 @@ FORMAT = 2
 """Increment it whenever the format changes. A golden file in the tests guards it."""
 
 MAGIC = b"\x93KVORUM\n"
-"""Not valid text, and altered by a text-mode transfer."""
+"""The first bytes of every backup file.
+
+They include a non-ASCII byte and a newline on purpose. A transfer in text mode alters such bytes,
+so the damaged file is rejected immediately.
+"""
 
 DIGEST_BYTES = 16
 
@@ -47,9 +55,14 @@ PREAMBLE = struct.Struct(">8sI")
 BLOCK_HEAD = struct.Struct(">BII")
 ITEM_HEAD = struct.Struct(">IIqqqq")
 LEASE = struct.Struct(">qq??")
+# Adding the owner did not require a new FORMAT. Older clients copy lease records without parsing
+# them, and older servers reject the file because they do not support its feature level.
 OWNED_LEASE = struct.Struct(">qq??Q")
-"""A lease from feature level 5 on. The format number is unchanged, because older clients copy these
-bytes without reading them, and older servers reject the file for its level."""
+"""The binary layout of a lease in a backup: id, TTL, two flags and the id of the owning user.
+
+Clusters use this layout from feature level 5 on (the feature level is the version of a cluster's
+data formats).
+"""
 
 
 class BlockKind(IntEnum):

@@ -33,9 +33,10 @@ OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.enable_http_proxy", 0),
 )
-"""One connection per stream, with keepalive timeouts similar to those of the TCP transport.
+"""The gRPC channel options for a stream.
 
-Like that transport, it connects directly and ignores ``http_proxy`` and similar variables.
+Each stream gets its own connection, with keepalive timeouts similar to those of kvorum's plain TCP
+streams. Proxy environment variables such as ``http_proxy`` are ignored.
 """
 
 CONNECTION_LOST_STATUSES = (

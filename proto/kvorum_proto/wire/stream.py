@@ -40,7 +40,9 @@ NEXT_ADDRESS_SECONDS = 0.25
 UNREAD_BYTES_MAX = 1 << 20
 UNSENT_BYTES_MAX = 1 << 20
 LEAVE_SECONDS_MAX = 1.0
-"""How long to wait for the peer to receive the end marker."""
+"""How long a graceful close waits for the peer to disconnect, in seconds. The wait gives the peer
+time to receive the last data.
+"""
 
 ANSWER = b"kvorum/1\n"
 OPENING = b"kvorum/1 %s\n"
@@ -61,10 +63,13 @@ ROUND_TRIP = struct.Struct("=68xI")
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
 """TCP keepalive settings: idle seconds (TCP_KEEPALIVE on macOS), probe interval and probe count."""
 UNACKNOWLEDGED_MS_MAX, SLOW_READER_MS_MAX = 4_000, 60_000
-"""Values for TCP_USER_TIMEOUT: how long sent data may remain unacknowledged.
+"""The values of the socket option TCP_USER_TIMEOUT: how many milliseconds sent data may remain
+unacknowledged before the connection is dropped.
 
-Linux also applies the limit to idle connections, regardless of the probe count. Only accepted
-clients get the longer one, because they may read slowly or pause.
+A node uses the longer timeout for incoming connections from clients, because a client may read
+slowly or pause. All other sockets use the shorter timeout.
+
+On Linux, the timeout also applies to unanswered TCP keepalive probes, and overrides TCP_KEEPCNT.
 """
 
 
@@ -115,7 +120,8 @@ class Stream(asyncio.Protocol):
         self._callback: Callable[[bytes], None] | None = None
         """The callback for incoming frames. If None, they are queued for ``read``."""
         self._failure: BaseException | None = None
-        """The exception that the callback raised."""
+        """The exception raised by the callback for incoming frames, if any. ``read`` re-raises it.
+        """
         self._writer: asyncio.Future[None] | None = None
         self.is_full = False
         """Whether the write buffer is above its limit."""

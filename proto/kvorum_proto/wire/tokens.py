@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from hashlib import blake2b
 
 TOKENS = 1 << 64
-"""The exclusive upper bound of tokens."""
+"""The number of possible tokens. A token is the 64-bit hash that assigns a key to a partition."""
 
 
 def tag_of(key: bytes) -> bytes:

@@ -1,12 +1,22 @@
-"""Format transaction ids, and link an id to the transaction's entry in the lock queues."""
+"""Helpers and constants for transactions that clients and nodes share.
+
+The helpers format a transaction's id as a string and derive the transaction's ticket. A ticket
+identifies a transaction in the queue of requests that wait for locked keys.
+"""
 
 from kvorum_proto.command_pb2 import TransactionId
 
 RESERVATION_LEVEL = 5
-"""The first feature level at which groups accept ``Reserve`` and ``Submission.must_yield``."""
+"""The first feature level (the cluster's data format version) that supports key reservations.
+
+A transaction that keeps failing because of conflicts can reserve its keys, so that later requests
+must wait for it.
+"""
 
 RESERVATION_MS_MAX = 10_000
-"""The longest time for which a reservation stays granted."""
+"""The longest time for which a transaction's reservation of keys may block other requests, in
+milliseconds.
+"""
 
 TICKET_BYTES = 8
 
