@@ -71,13 +71,14 @@ class ConsensusCore:
     """
 
     rebuilding: bool
-    """Whether this replica has lost its state machine and is waiting for a snapshot.
+    """Whether this replica has lost its state machine data and is waiting for a snapshot.
 
-    The log and the vote are intact, so the replica still acknowledges entries and votes. It
-    delivers no entries until a snapshot arrives, and it should not lead because it cannot serve.
-    However, it may have the only up-to-date log. It therefore campaigns when it must reject a voter
-    with an older log, or after several timeouts without a leader. It then leads only until it has
-    replicated its log to a voter that has a state.
+    Such a replica still has its Raft log, so it can acknowledge entries and vote in elections. It
+    cannot apply entries or serve requests, so it normally does not campaign.
+
+    However, it may have the only up-to-date log. It therefore campaigns after it has rejected a
+    candidate whose log is older, or after several election timeouts without a leader. If it wins,
+    it leads only until it has copied its log to a voter whose data is intact.
     """
 
     elapsed: int
@@ -130,7 +131,9 @@ class ConsensusCore:
         self.rebuilding = rebuilding
         self.now_ms = 0
         self._leader_log_time = (0, 0)
-        """Term and log time of the latest heartbeat."""
+        """The term and the leader's clock reading (ms) from the latest heartbeat. Leaders use that
+        clock to timestamp log entries.
+        """
         # The node passes its own tick count to each of its replicas. All leaders on the node
         # therefore send their heartbeats in the same tick.
         self.ticks = ticks
@@ -226,8 +229,8 @@ class ConsensusCore:
         return max(self.log.last_stamp, log_time if term == self.log.last_term else 0)
 
     def record_log_time(self, log_time: int) -> None:
-        """Record the current leader's clock reading `log_time`, in milliseconds. Leaders use that
-        clock to timestamp log entries.
+        """Remember `log_time`, the leader's latest timestamp for log entries, in milliseconds. If
+        this replica is elected later, it can continue the timestamps from that value.
         """
         # A leader that runs kvorum 0.1 always reports 0. This replica then uses the timestamp of
         # its last log entry as the log time.
@@ -362,9 +365,10 @@ class ConsensusCore:
         return True
 
     def lose_state(self) -> None:
-        """Mark the state machine's data as lost or corrupt, and stop leading or campaigning.
+        """Record that this replica's state machine data is lost or corrupt, and stop leading or
+        campaigning.
 
-        ``rebuilding`` stays set until ``rebuild`` or ``install`` is called.
+        The replica applies no log entries until its data has been restored from a snapshot.
         """
         self.rebuilding = True
         self.step_down()

@@ -29,7 +29,9 @@ STEP_DOWN_TICKS_MAX = 3
 
 
 REBUILDING_WAIT_TIMEOUTS = 3
-"""Election timeouts without a leader after which a rebuilding replica campaigns."""
+"""The number of election timeouts that a follower waits before it campaigns, if it has lost its
+state machine data. Other followers wait for one timeout.
+"""
 
 
 class Follower:
@@ -167,11 +169,6 @@ class Follower:
 
         The leader never sends a commit index beyond the entries that this follower has
         acknowledged.
-
-        ``request.echo`` is a timestamp from one of this follower's earlier responses. It is used to
-        measure how stale the follower's data is. It is ignored unless it lies between the first
-        response to this leader and now, because a timestamp from before a restart comes from a
-        different clock.
         """
         core = self.core
         assert request.commit <= core.log.last_index, "the commit index exceeds the log"
@@ -180,6 +177,12 @@ class Follower:
         if self._responded_at is None:
             self._responded_at = core.now_ms
         elif self._responded_at <= request.echo <= core.now_ms:
+            # `echo` is the time at which this follower sent an earlier response. The leader has
+            # confirmed its leadership since then. Once `request.commit` is applied, this follower's
+            # data is therefore up to date as of `echo`.
+            #
+            # The range check above excludes timestamps from before a restart of this follower,
+            # which come from a different clock.
             self.fresh_at(core.applied_index)
             self._confirmed = self._confirmed or (request.commit, request.echo)
         response = HeartbeatResponse(

@@ -1,4 +1,5 @@
-"""A leader's view of group health: which replicas respond, have disk space and have a state.
+"""A leader's view of the health of its Raft group: which replicas respond, which have free disk
+space, and which have lost their state machine data.
 
 The information comes from heartbeat responses and is valid for one term only.
 """
@@ -14,8 +15,10 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 LOST_PROBES_MAX = 3
-"""Consecutive unanswered probes after which a follower counts as not accepting entries, for example
-because its log is too long.
+"""The number of consecutive unanswered append requests after which a leader assumes that a follower
+is not accepting entries.
+
+For example, a follower ignores new entries while its in-memory log exceeds the size limit.
 """
 
 

@@ -31,17 +31,24 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 STUCK_TIMEOUTS = 3
-"""A leader steps down after this many maximum election timeouts without a durable write of its
-pending entries, or without a state.
+"""The number of maximum election timeouts after which a leader that cannot serve steps down.
+
+A leader cannot serve if its log writes have stalled, or if it has lost its state machine data.
 """
 
 IDLE_TIMEOUTS = 2
 """A leader halves its heartbeat rate after this many maximum election timeouts without activity."""
 IDLE_HEARTBEATS_MIN = 5
-"""An idle leader halves its heartbeat rate only if an election timeout has this many heartbeats."""
+"""The minimum number of normal heartbeat intervals per election timeout that allows an idle leader
+to halve its heartbeat rate.
+"""
 
 NO_OP_LEVEL = 1
-"""A no-op has the same meaning at every feature level, so it never stops an older release."""
+"""The feature level (data format version) that is written into a new leader's no-op entry.
+
+A node cannot apply an entry whose level is newer than its release supports. A no-op uses the lowest
+level, so that every release can apply it.
+"""
 
 
 class Leader:
@@ -53,7 +60,12 @@ class Leader:
         self.health = ReplicaHealth(core, self.followers)
         self.uncommitted_bytes = core.log.bytes_after(core.commit)
         self._not_contacted: set[ReplicaId] = set()
-        """Followers left out of the read round. They get a heartbeat at the next tick if needed."""
+        """The followers that were skipped when the leader sent heartbeats to confirm pending reads
+        (Raft's ReadIndex).
+
+        To save work, the leader first contacts only the fastest quorum. The skipped followers get a
+        heartbeat at the next tick if the reads are still unconfirmed.
+        """
         self.transferee: ReplicaId | None = None
         self._transfer_ends_at = 0
         self._replication_due = False
@@ -63,7 +75,9 @@ class Leader:
         self._heartbeat_at = core.now_ms
         self._track_followers()
         self.log_time = core.log_time
-        """Advanced by ``ConsensusCore.at``."""
+        """The clock with which this leader timestamps new log entries, in milliseconds.
+        ``ConsensusCore.at`` advances it.
+        """
         no_op = self._append(EntryKind.NO_OP, self.log_time, NO_OP_LEVEL, b"")
         self.first_index = no_op.index
         self._began_at = core.ticks
@@ -381,7 +395,8 @@ class Leader:
         """Send append requests to `replica` until no entries are left or too many requests are in
         flight. The option ``append_bytes_max`` limits the size of each request.
 
-        Followers at the same position share one request object through `requests`.
+        `requests` is a cache of append requests, keyed by their range of log indexes. This method
+        adds the requests that it builds, so that they can be reused for other followers.
         """
         core = self.core
         log, end = core.log, self._end_for(progress)
@@ -620,16 +635,16 @@ class Leader:
 
     def _hand_over(self, progress: Progress) -> None:
         """Send TimeoutNow to the target of a leader transfer, so that the target starts an
-        election. Do nothing until the target has the whole log and the leader has applied it.
+        election. `progress` is the target's replication state.
 
-        A leader that has a full disk or has lost its state machine data cannot apply entries, so it
-        waits only for the target.
-
-        The message may be lost, so this method is called repeatedly.
+        Do nothing if the target still lacks log entries, or if this leader is still applying
+        entries. The message may be lost, so this method is called repeatedly.
         """
         core = self.core
         assert self.transferee is not None, "no leader transfer is in progress"
         last = core.log.last_index
+        # A leader with a full disk or without its state machine data cannot apply entries, so it
+        # must not wait until they are applied.
         can_apply = not (core.disk_full or core.rebuilding)
         # Clients get an unknown outcome for commands that are still unapplied when the term ends.
         if progress.matched == last and (core.applied_index == last or not can_apply):

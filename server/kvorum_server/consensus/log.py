@@ -1,7 +1,7 @@
-"""The in-memory, uncompacted part of a replica's log, and how much of it is durable.
+"""The in-memory, uncompacted part of a replica's Raft log, and how much of it is durable.
 
-This module never reads from disk; followers that need compacted entries get a snapshot. The commit
-index belongs to the core, which passes it in where it is needed.
+This module never reads from disk; followers that need compacted entries get a snapshot. The log
+does not store the commit index, so methods that need that index receive it as an argument.
 """
 
 from bisect import bisect_right

@@ -135,9 +135,13 @@ class LogRecovery(Candidate):
         self.votes.update(votes)
         self._voter = voter
         self._end = end
-        """Term and index of the voter's last entry."""
+        """The (term, index) of the last entry in the most up-to-date log among the replicas that
+        voted for this one. This replica must fetch the entries up to that point before it can lead.
+        """
         self._requested = (0, 0)
-        """The most recently requested position."""
+        """The log position, as (index, term), after which this replica last requested missing
+        entries from another replica.
+        """
 
     def tick(self) -> bool:
         """Handle a timer tick while this Multi-Paxos election winner is fetching the log entries

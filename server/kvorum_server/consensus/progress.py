@@ -37,7 +37,7 @@ class Progress:
     """
 
     next_index: int
-    """The first entry of the next request."""
+    """The index of the next log entry to send to this follower (Raft's nextIndex)."""
     responded_at: int
     """The leader's tick at the follower's last response, or at the start of the term."""
     has_responded: bool = False
@@ -47,19 +47,29 @@ class Progress:
     probing: bool = False
     """PROBE only: whether a probe is in flight."""
     lost_probes: int = 0
-    """PROBE only: consecutive probes without a response, although heartbeats get one."""
+    """The number of consecutive probes that the follower has ignored while it kept responding to
+    heartbeats.
+
+    A probe is an append request that searches for the position where the two logs match.
+    """
     inflight: deque[int] = field(default_factory=deque)
     """REPLICATE only: the last index of each request in flight, in ascending order."""
     sent_commit: int = 0
     """The highest commit index sent to the follower."""
     sent_at: int = 0
-    """The follower's clock in its latest heartbeat response."""
+    """The timestamp in the follower's latest heartbeat response, in milliseconds on the follower's
+    own clock.
+    """
     round_started_at: int = 0
-    """The follower's clock value (``sent_at``) when the current read-index round started."""
+    """The newest timestamp (ms) that the leader had received from this follower when it started its
+    latest leadership check. Such a check is a round of heartbeats to a quorum (Raft's ReadIndex).
+    """
     confirmed_at: int = 0
-    """The follower's clock value at the start of the last confirmed read-index round.
+    """A timestamp (ms) from one of the follower's heartbeat responses, after which a quorum
+    confirmed that the leader was still leading.
 
-    This replica was the leader at or after that time.
+    The leader sends the timestamp back to the follower, which uses it to bound the staleness of its
+    data.
     """
     disk_full: bool = False
     watched: bool = False
@@ -115,19 +125,17 @@ class Progress:
 
     def rejected(self, refused_index: int, agreement: int) -> None:
         """Handle a follower's rejection of an append request, by retrying from an earlier log
-        index.
+        index. Ignore the rejection if it is outdated.
 
         The rejected request had the entries after `refused_index`. `agreement` is the last index at
         which the two logs may match.
-
-        An outdated rejection is ignored. In the PROBE state, that is one for any request except the
-        latest. In the REPLICATE state, it is one for an index that is already known to match. In
-        the SNAPSHOT state, every rejection is outdated.
         """
         match self.state:
             case ProgressState.PROBE:
+                # Only the response to the latest request counts.
                 stale = refused_index != self.next_index - 1
             case ProgressState.REPLICATE:
+                # The logs are already known to match up to `matched`.
                 stale = refused_index <= self.matched
             case ProgressState.SNAPSHOT:
                 stale = True

@@ -100,8 +100,8 @@ def keeps_serving(
     """Return whether the group stays available if its membership changes from `before` to `after`.
     `replicas` are the replicas that are alive.
 
-    The result is False in two cases: `replicas` cannot commit entries after the change, or the
-    change takes away their ability to elect a leader.
+    The live replicas must be able to commit entries after the change. If they could elect a leader
+    before the change, they must also be able to do so afterwards.
 
     >>> from dataclasses import replace
     >>> five = Configuration.initial((11, 22, 33, 44, 55), write_quorum=2)

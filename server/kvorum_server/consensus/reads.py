@@ -26,11 +26,18 @@ class ReadRounds:
     boot: int
     counter: int = 0
     round: ReadRound = NO_ROUND
-    """The round in flight, or NO_ROUND."""
+    """The id of the round of heartbeats that is currently confirming leadership (Raft's ReadIndex),
+    or NO_ROUND if there is none.
+    """
     index: int = 0
-    """The leader's commit index when the latest round started."""
+    """The read index: the leader's commit index when it last started to confirm its leadership with
+    a round of heartbeats.
+    """
     confirmers: frozenset[ReplicaId] = frozenset()
-    """The replicas that confirmed the last round with reads, and so are likely the fastest."""
+    """The replicas whose heartbeat responses confirmed leadership for the last batch of reads.
+
+    They are probably the fastest, so the leader contacts them first for the next batch.
+    """
     _waiting: list[int] = field(default_factory=list)
     _in_flight: list[int] = field(default_factory=list)
     _acknowledged: set[ReplicaId] = field(default_factory=set)

@@ -23,7 +23,9 @@ class Role(enum.Enum):
 
 
 class Randomness(Protocol):
-    """The source of election timeouts: a ``random.Random``, which the simulator seeds."""
+    """The random number generator that chooses election timeouts. Any ``random.Random`` instance
+    implements this interface.
+    """
 
     def randrange(self, start: int, stop: int, /) -> int:
         """Return an integer in [start, stop)."""
@@ -60,8 +62,11 @@ class Ready:
 
     hard_state: HardState | None
     entries: list[Entry]
-    """Entries to write to the write-ahead log together with ``hard_state``, in Ready order. Once
-    they are durable, the caller calls ``appended(index, term)`` for the last entry, if any.
+    """The log entries to write to the write-ahead log, together with ``hard_state``.
+
+    The caller must write them after the entries of all earlier ``Ready`` objects. Once they are
+    durable, the caller must pass the index and term of the last entry to
+    ``ConsensusCore.appended``.
     """
     messages: list[tuple[ReplicaId, ConsensusMessage]]
     """Messages to send immediately. A leader replicates in parallel with its own fsync."""
@@ -127,11 +132,11 @@ class Status:
     """On the leader: the highest index known durable on each replica; else empty."""
     log_bytes: int
     fresh_at: int = 0
-    """On a follower: a local time (see ``ConsensusCore.at``) such that the state contains
-    everything that any leader had committed before it; 0 = none yet.
+    """On a follower: the latest time as of which its data is known to be up to date, or 0 if no
+    such time is known.
 
-    This is the send time of the latest heartbeat response for which the current leader then
-    confirmed a read round, and whose commit index is applied here.
+    The follower has applied every entry that any leader had committed before that time. The time is
+    in milliseconds on the follower's monotonic clock.
     """
     responsive_replicas: frozenset[ReplicaId] = frozenset()
     """On the leader: itself and the replicas that responded recently. A crashed or partitioned
