@@ -1,7 +1,8 @@
-"""The ``Auth`` service. It manages kvorum's own users and roles, and issues kvorum's tokens.
+"""Implements etcd's ``Auth`` service on top of kvorum's own users, roles and login tokens.
 
-The catalog accepts a repeated change, where etcd reports an error. Each method therefore reads the
-accounts first, which also verifies that the caller has the capability ``users``.
+kvorum ignores some redundant changes for which etcd reports an error, such as adding a role that
+already exists. To report etcd's errors, the methods read the current users and roles before they
+make a change. That read also verifies that the caller may manage users.
 """
 
 import asyncio

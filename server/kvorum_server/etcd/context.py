@@ -45,7 +45,9 @@ class Exchange(Protocol):
         ...
 
     def can_send(self, size: int) -> bool:
-        """Return whether the call has capacity for a response message of `size` bytes."""
+        """Return whether a response message of `size` bytes can be queued for the client now
+        without exceeding the limits on unsent data.
+        """
         ...
 
     async def wait_for_capacity(self, size: int) -> None:

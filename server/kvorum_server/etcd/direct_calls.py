@@ -1,7 +1,9 @@
-"""Serves the most common gRPC calls of etcd's ``KV`` service without a task.
+"""A fast path for the most common gRPC calls of etcd's ``KV`` service, which uses callbacks instead
+of an asyncio task per call.
 
-These are puts, reads of one key, and txns whose results cannot exceed one page. They use the same
-path as ``kvorum.v1.Store`` (``gateway/direct_calls.py``). Other requests are passed to ``kv.py``.
+The fast path serves puts, reads of one key, and txns that return at most one key-value pair. It
+extends the handler classes of kvorum's own gRPC API (``gateway/direct_calls.py``). All other
+requests are passed to ``kv.py``.
 """
 
 from collections.abc import Callable, Sequence

@@ -94,7 +94,10 @@ _OF_PHRASES = {
     "session_bytes_max": TOO_MANY_REQUESTS,
     "stores too many bytes": TOO_MANY_REQUESTS,  # the same error from release 0.2.0
 }
-"""Invalid requests share a few error codes, so only the message identifies the violated rule."""
+"""Maps a phrase in the message of a kvorum ``InvalidRequest`` error to the equivalent etcd error.
+
+The message must be matched because many different problems share the same error code.
+"""
 
 
 def failure_of(error: sdk.KvorumError) -> Failure:

@@ -16,7 +16,10 @@ from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.status import Status
 
 ETCD_VERSION: Final = "3.5.13"
-"""The version that the node reports. Kubernetes requests watch progress only from this one on."""
+"""The etcd version that a node reports to clients.
+
+Kubernetes does not send watch progress requests to a server that reports an older version.
+"""
 
 RESERVED_KEY: Final = kvorum_failure(
     Status.INVALID_ARGUMENT, "keys that begin with a zero byte are reserved; use another key"
@@ -27,8 +30,9 @@ class Keyspace:
     """Converts between the keys that etcd's clients use and the keys that kvorum stores. Also fills
     in etcd's response headers.
 
-    `tag` is the value of the ``--etcd-tag`` option. If it is set, stored keys get the prefix
-    ``{tag}``, which puts them all in one partition.
+    `tag` is the value of the ``--etcd-tag`` option. With the tag ``k8s``, the key ``a`` is stored
+    as ``{k8s}a``. kvorum chooses a key's partition from the text in braces, so all these keys are
+    in one partition.
 
     The constructor raises EtcdError if the node has not joined a cluster yet, or if the cluster has
     several partitions and `tag` is empty.

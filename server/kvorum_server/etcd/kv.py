@@ -1,4 +1,7 @@
-"""The ``KV`` service. ``direct_calls`` serves its most common gRPC calls without a task."""
+"""Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction.
+
+``direct_calls.py`` has a faster implementation of the most common gRPC calls.
+"""
 
 from kvorum import KvorumError, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
@@ -116,8 +119,11 @@ class KvService:
 
 
 async def _run_read_only(context: Context, command: wire.Submission) -> wire.TxnResult:
-    """Run a txn that only reads. If the client's connection cannot accept the result yet, discard
-    the result, and run the txn again later.
+    """Run the read-only txn in `command`, and return its result once there is buffer space to send
+    it to the client.
+
+    If the send buffer is full, discard the result to save memory, wait for space, and run the txn
+    again.
     """
     while True:
         result = (await context.command(command, is_idempotent=True)).txn

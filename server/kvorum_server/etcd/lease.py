@@ -1,4 +1,8 @@
-"""The ``Lease`` service. Its leases exist only in the keyspace's partition."""
+"""Implements etcd's ``Lease`` service.
+
+All keys of the etcd API are stored in a single partition, and the leases exist only in that
+partition.
+"""
 
 import asyncio
 import math

@@ -1,4 +1,8 @@
-"""The ``Lock`` service. Its locks exclude the client-side mutex of etcd's Go client too."""
+"""Implements etcd's ``Lock`` service.
+
+The locks are compatible with ``concurrency.Mutex`` in etcd's Go client: a lock and a mutex with the
+same name cannot be held by different clients at the same time.
+"""
 
 from typing import Final
 

@@ -27,7 +27,10 @@ NO_HASHES = "etcd's hashes are not available; run 'kvorum verify' to compare the
 POLL_SECONDS = 0.02
 """How often MoveLeader checks whether the target has become the leader."""
 STATUS_SECONDS = 1.0
-"""How long a node without a replica of the partition waits for the status of another node."""
+"""The timeout, in seconds, for asking the other nodes which of them is the leader.
+
+A node needs to ask when it serves etcd's ``Status`` call but has no replica of the etcd API's keys.
+"""
 
 
 class MaintenanceService:

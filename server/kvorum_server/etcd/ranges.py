@@ -17,8 +17,12 @@ from kvorum_server.gateway.user_clients import key_of
 from kvorum_server.transport.status import Status
 
 MEDIUM_READS_MAX = 8
+"""The maximum number of multi-page range responses that a node builds concurrently."""
+
 MEDIUM_BYTES = 8 << 20
-"""At most MEDIUM_READS_MAX responses have more than one page, and only one exceeds this size."""
+"""The size in bytes above which the response to a range read counts as large. To limit its memory
+use, a node builds only one large response at a time.
+"""
 
 
 class _MustRestart(Exception):
@@ -64,8 +68,8 @@ class Reservation:
     async def start(self) -> None:
         """Wait until the node and the connection have capacity for a multi-page range response.
 
-        Call this method before adding any data to the response. The number of waiting calls is
-        unlimited, so a waiting call must not hold data in memory.
+        The caller must not hold any response data while it waits, because there is no limit on the
+        number of waiting requests.
         """
         while True:
             self.close()
@@ -175,8 +179,11 @@ class RangeReader:
         return response
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
-        """Perform the range `reads` that could not be served within a txn, such as reads of past
-        revisions. Add their keys to the txn's response.
+        """Complete the response of a txn that has already run, by fetching the keys that are
+        missing from its range results.
+
+        `reads` lists the txn's incomplete range reads. A read is incomplete if its result was too
+        large or if it requested a past revision.
         """
         with closing(Reservation(self, context, can_restart=False)) as reservation:
             await reservation.start()

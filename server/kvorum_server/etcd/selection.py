@@ -54,7 +54,9 @@ class Selection:
         self._is_descending = request.sort_order == etcd.RangeRequest.DESCEND
         self._has_filters = has_filters(request)
         self._candidates: list[etcd.KeyValue] = []
-        """The best items so far, if they must be sorted."""
+        """The key-value pairs that have been collected for sorting. If the request has a limit, the
+        pairs that sort beyond that limit are dropped from time to time.
+        """
         self.is_reverse = self._is_descending and not self._sort_field
         """Whether the pages must arrive in descending key order."""
         self.size_bytes = 0

@@ -58,11 +58,14 @@ def overlay(base: Span, others: Iterable[Span], revision: int) -> list[Span]:
 
 
 class KnownCount(NamedTuple):
-    """A cached key count, with the correction that makes it valid for an overlapping key range.
+    """The result of looking up the number of keys in a key range in the cache.
 
-    ``keys`` is the cached count. ``gap`` covers the keys that are in only one of the two ranges.
-    The caller counts those keys, and adds (``sign`` is 1) or subtracts (``sign`` is -1) that
-    number.
+    ``keys`` is the cached number. ``gap`` is None if that number was cached for exactly the
+    requested range.
+
+    Otherwise, ``gap`` is the key range by which the requested range is longer (``sign`` is 1) or
+    shorter (``sign`` is -1) than the cached range. The correct number is then
+    ``keys + sign * (number of keys in gap)``.
     """
 
     keys: int
@@ -91,11 +94,11 @@ class CountCache:
             self._counts.popitem(last=False)
 
     def find(self, user: object, span: Span, is_reverse: bool) -> KnownCount | None:
-        """Return the cached number of keys for the range `span` that `user` is reading in pages, or
-        None if no number is cached. `is_reverse` is true if the pages are in descending key order.
+        """Look up the number of keys in the range `span`, which `user` is reading in pages.
+        `is_reverse` is true if the pages are in descending key order.
 
-        If the number was cached for a longer or shorter range, the result also includes the range
-        of keys that the caller must count and then subtract or add.
+        Return None if no number is cached. The cached number may be for a longer or shorter range;
+        ``KnownCount`` describes how to correct it.
         """
         found = self._counts.get(_cache_key(user, span, is_reverse))
         if found is None:

@@ -35,7 +35,9 @@ from kvorum_server.gateway.subscription import (
 )
 
 DEFAULT_TTL_SECONDS: Final = 60
-"""The TTL of the lease that is granted for a candidate without one. It is never renewed."""
+"""The TTL of the lease that the node creates when a lock or election request does not specify a
+lease. That lease is never renewed.
+"""
 
 
 class _WaitingContext(Context):
@@ -52,7 +54,7 @@ class _WaitingContext(Context):
 
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
     """Wrap `handler` as a unary API method that may block indefinitely, such as ``Lock``. `kind` is
-    the protobuf message class of the request. Each call counts against the limit on watches.
+    the protobuf message class of the request.
     """
 
     async def serve(context: Context) -> None:
@@ -60,6 +62,7 @@ def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> E
         message = await exchange.read() or b""
         check_size(message, requester)
         context = _WaitingContext(exchange, requester, context.client, context.keyspace)
+        # The call waits by watching keys, so it counts against the limit on watches.
         with requester.limits.watches.hold(requester.connection, requester.identity):
             response = await handler(context, parse(kind, message))
         exchange.post(response.SerializeToString())
@@ -96,7 +99,9 @@ class Candidate:
     mod_revision: int
     revision: int
     predecessor: bytes
-    """The key to wait for. It is empty if this candidate is the owner."""
+    """The key of the client just ahead of this one in the wait queue. It is empty if this client is
+    first, and so holds the lock or has won the election.
+    """
 
 
 class _NextEvents:

@@ -1,4 +1,4 @@
-"""The ``Watch`` service. One stream carries many watches, each with a subscription of its own."""
+"""Implements etcd's ``Watch`` service. One gRPC stream can carry many watches."""
 
 import asyncio
 import contextlib
@@ -43,13 +43,21 @@ REQUESTS_MAX: Final = 32
 """The number of requests of one stream that are read ahead and validated concurrently."""
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
-"""Paused watches resume in groups whose next responses total RESUMED_BYTES, at this interval."""
+"""The delay in seconds between resuming one batch of paused watches and the next.
+
+A watch is paused when its client reads too slowly. Each batch has about RESUMED_BYTES of events to
+send.
+"""
 BUSY_RETRY_SECONDS: Final = 0.05
 COMPACTED_DELAY_SECONDS: Final = 1.0
-"""The delay of a compaction error that an immediate retry would get again."""
+"""How long to wait, in seconds, before sending a watch's "compacted" error if an immediate retry
+would fail in the same way. The delay keeps clients from retrying in a busy loop.
+"""
 
 Request: TypeAlias = etcd.WatchRequest | KvorumError
-"""A request, or the reason to reject a request that creates a watch."""
+"""The type of an item in a watch stream's request queue: either the client's parsed request, or the
+error with which that request will be rejected.
+"""
 
 
 class WatchService:
@@ -91,7 +99,9 @@ class WatchStream:
         self._config = service.node.config
         self._watchers: dict[int, Watcher] = {}
         self._slots: dict[Watcher, contextlib.ExitStack] = {}
-        """Each watch's share of the limits on the number of watches."""
+        """Maps each watch to an ``ExitStack``. The watch counts against the limits on the number of
+        watches until that stack is closed.
+        """
         self._next_id = 0
         self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
         self._progress = ProgressRequests(self._watchers, self, context.keyspace)
@@ -99,7 +109,9 @@ class WatchStream:
         """The size of the next response of each paused watch, longest paused first."""
         self._has_paused = asyncio.Event()
         self._capacity = asyncio.Lock()
-        """Only one task at a time can wait for the capacity of a call."""
+        """The lock that a task holds while it waits for space in the stream's send buffer. The
+        stream supports only one such waiter at a time.
+        """
         self._error: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def run(self) -> None:
@@ -375,8 +387,11 @@ class WatchStream:
             await asyncio.sleep(RESUME_SECONDS)
 
     async def _tick(self) -> None:
-        """Periodically check the watches whose events come from other nodes, and move them to this
-        node's replica if possible. Also prepare the progress notifications of all watches.
+        """Run the periodic maintenance of this stream's watches until cancelled.
+
+        Schedule a progress notification for each idle watch that has requested them. If a watch
+        gets its events from another node, switch it to this node's replica once that replica is
+        usable.
         """
         is_current = partial(has_current_replica, self._service.node.manager)
         while True:

@@ -1,7 +1,9 @@
 """Responds to the progress requests of one stream of etcd's ``Watch`` service.
 
-A client resumes *all* watches of the stream after the revision in the response. That revision must
-therefore be complete for every watch, and must not precede an event that was already sent.
+The response contains one revision. After a reconnect, the client resumes *all* watches of the
+stream after that revision. Every watch must therefore have sent all its events up to that revision,
+or the client would miss events. No watch may have sent a later event, or the client would receive
+that event twice.
 """
 
 import asyncio
@@ -15,7 +17,9 @@ NO_WATCH: Final = -1
 """The watch id of a response that concerns the whole stream, or a watch that was rejected."""
 
 RESPONSES_MAX: Final = 64
-"""Further requests that arrive while these are pending get no response of their own."""
+"""The maximum number of unanswered progress requests that one watch stream tracks. Further progress
+requests get no response of their own.
+"""
 RETRY_SECONDS_MIN: Final = 0.002
 RETRY_SECONDS_MAX: Final = 0.25
 
@@ -33,7 +37,9 @@ class ProgressRequests:
         self._keyspace = keyspace
         self._count = 0
         self._revision_min = 0
-        """The store's revision when the latest request arrived."""
+        """The lowest revision that the next progress response may report. It is the store's
+        revision at the time of the client's latest progress request.
+        """
         self._awaited: set[Watcher] = set()
         """The watches that have not reported their progress since it was requested."""
         self._retry: asyncio.TimerHandle | None = None

@@ -132,8 +132,10 @@ class Watcher:
         """The encoded size of ``_batches``."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether a large response was sent since the last progress report. The node produces a
-        bounded number of events before the next report, and they are sent without another check.
+        """Whether this watch may send events without first checking for space in the send buffer.
+
+        The flag is set when a large response is sent, and cleared when the node next reports the
+        watch's progress. The node produces only a bounded number of events in between.
         """
         self._quiet_ticks = 0
         self._is_progress_due = False

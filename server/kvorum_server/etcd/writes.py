@@ -19,7 +19,12 @@ from kvorum_server.etcd.spans import Span, overlay
 from kvorum_server.transport.status import Status
 
 TXN_OPERATIONS_MAX: Final = 128
-"""etcd's default limit for each list of a txn. A nested txn gets what its parent leaves."""
+"""The maximum number of compares in a txn, and of operations in each of its two branches. This is
+etcd's default limit.
+
+For a nested txn, the limit is reduced by the length of the longest of those three lists in each
+enclosing txn.
+"""
 
 RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {
     etcd.Compare.EQUAL: wire.Compare.EQUAL,
@@ -57,7 +62,9 @@ def fill_txn(
     budget: int = TXN_OPERATIONS_MAX,
     depth: int = 1,
 ) -> None:
-    """Copy `request` into the command `txn`. Raise EtcdError if it is invalid."""
+    """Convert etcd's txn `request` to kvorum's format, and store the result in `txn`. Raise
+    EtcdError if `request` is invalid.
+    """
     if depth > TXN_DEPTH_MAX:
         # The leader could not parse a much deeper command, nor the others in the same frame.
         reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
@@ -161,8 +168,10 @@ class MissingRead(NamedTuple):
 
     selection: Selection
     spans: list[Span]
-    """The parts of the range, each with the revision at which to read it. Keys that the transaction
-    wrote before this read need a later revision than the other keys.
+    """The key ranges that still have to be read, each with the revision at which to read it.
+
+    The revisions can differ, because a read within a txn must see the txn's earlier writes but not
+    its later ones.
     """
 
 
