@@ -1,4 +1,7 @@
-"""Detect whether the core was compiled at installation (by ``tools/build/hatch_build.py``)."""
+"""Detect whether the server's performance-critical modules run as C extensions or as plain Python.
+
+``tools/build/hatch_build.py`` compiles those modules during installation.
+"""
 
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec

@@ -1,10 +1,14 @@
-"""The inputs (events) and outputs (effects) of ``ReplicaManager.turn``, the I/O-free core.
+"""The inputs (events) and outputs (effects) of a node's replication logic.
 
-The production shell (``node/``) and the simulator both drive a ReplicaManager through these values,
-so the simulator tests the code that runs in production. The shell also reads the manager's state
-directly, for example to report status.
+``ReplicaManager.turn`` receives a batch of events, such as incoming messages. It does no I/O
+itself, but returns effects, such as messages to send.
 
-The classes that every request creates are not frozen, because frozen dataclasses are slow to build.
+In production, the code in ``node/`` creates the events and performs the effects. That code also
+reads the manager's state directly, for example to report status. In tests, a simulator takes its
+place, so the same replication logic runs in both.
+
+The dataclasses that are instantiated for every request are not frozen, because frozen dataclasses
+are slow to construct.
 """
 
 from dataclasses import dataclass
@@ -98,7 +102,9 @@ class WatchesRequested:
     progress: tuple[GroupId, ...] = ()
     identity: Identity | None = None
     reports_progress: bool = False
-    """Whether all events get a progress notification. Only the first request can set this."""
+    """Whether each batch of watch events on this connection is followed by a progress notification.
+    Only the value in the connection's first watch request is used.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +176,9 @@ class StateCheckRequested:
 
 @dataclass(frozen=True, slots=True)
 class CleanupRequested:
-    """An operator is waiting for compacted history to be deleted: delete the next batch now."""
+    """An event that makes the node delete the next batch of compacted key revisions immediately,
+    instead of at its usual pace.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,11 +292,18 @@ class Served:
     taken_at: float
     """When the node started to process the requests."""
     durable_at: float
-    """When the commands were durable on the leader's disk."""
+    """The time at which these write requests were synced to the leader's disk, in seconds on the
+    node's monotonic clock. 0 for read requests.
+    """
     agreed_at: float
-    """When the commands were committed, or the queries could read the state."""
+    """The time at which these requests had finished waiting for other replicas, in seconds on the
+    node's monotonic clock.
+
+    For writes, this is when they were committed. For reads, it is when the replica was known to be
+    up to date enough to serve them.
+    """
     example: Submission | Query
-    """One of the requests."""
+    """One request from the batch that this record measures. The slow request log shows its key."""
     count: int = 0
     refused: int = 0
 
@@ -303,7 +318,11 @@ class Effects:
         self.replies: list[Reply] = []
         self.watched: list[Watched] = []
         self.flush: int | None = None
-        """If set, flush the engine in a thread and then report Flushed with this number."""
+        """The id of a storage engine flush to start, or None if no flush is needed.
+
+        The node must run the flush in a thread, and then pass a ``Flushed`` event with this id to
+        the ``ReplicaManager``.
+        """
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
         self.acts: list[AuditRecord] = []

@@ -1,6 +1,7 @@
-"""The user and role tables of the catalog, and the commands that change them.
+"""The tables of users and roles, and the commands that change them.
 
-``placement/catalog.py`` stores the rows. ``permissions.py`` computes what a set of roles permits.
+The tables are part of the cluster's replicated metadata, which ``placement/catalog.py`` stores.
+``permissions.py`` computes what a set of roles permits.
 """
 
 from collections.abc import Iterable
@@ -33,7 +34,12 @@ REVOCATION_FIRST_LEVEL = 5
 KEY_ROTATION_LEVEL = 5
 """The first feature level at which the key that signs tokens can be rotated."""
 RISING_VERSIONS_LEVEL = 5
-"""The first feature level at which a password version never repeats."""
+"""The first feature level (the cluster's data format version) at which a user's password version
+always increases.
+
+The password version is a number that identifies the user's current password in login tokens. At
+lower levels, a cluster restored from a backup could reuse an earlier number.
+"""
 
 CAPABILITIES = ("members", "backup", "users", "status")
 

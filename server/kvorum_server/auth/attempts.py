@@ -7,7 +7,9 @@ IPv6 addresses are grouped by /64 network, because one machine usually controls 
 from ipaddress import IPv6Address
 
 FAILURES_MAX = 10
-"""Failures allowed in a burst. After that, one attempt is allowed every SECONDS_EACH."""
+"""The number of failed logins that one client address may make in quick succession. After that, the
+address gets one attempt every SECONDS_EACH seconds.
+"""
 SECONDS_EACH = 6.0
 ADDRESSES_MAX = 10_000
 
@@ -27,7 +29,10 @@ class Attempts:
 
     def __init__(self) -> None:
         self._expires_at: dict[str, float] = {}
-        """The time at which all failures of an address have expired."""
+        """Maps each client address to the time at which its count of failed logins is back at zero.
+
+        Each failed login postpones that time by SECONDS_EACH seconds.
+        """
 
     def wait_seconds(self, address: str, now: float) -> float:
         """Return the seconds that the client at `address` must wait before it can try to log in

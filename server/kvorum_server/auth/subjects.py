@@ -9,7 +9,7 @@ on all keys.
 from typing import Final
 
 FIRST_KEY: Final = b"\x01"
-"""The lower bound of all user keys and recipe names."""
+"""The smallest key that an application can use. Keys that start with a zero byte are internal."""
 TO_THE_END: Final = b"\x00"
 """The range_end that means the end of the key space."""
 EVERYTHING: Final = (FIRST_KEY, TO_THE_END)
@@ -53,17 +53,18 @@ def _parts(key: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _strip_braces(name: bytes) -> bytes:
-    """Return the name of a lock, queue or similar object without its enclosing braces.
-
-    Only the part of a key in braces selects the key's partition. Clients enclose the name in braces
-    to keep all keys of the object in one partition, unless the name already has such a part.
-
-    A name such as ``{a}x}`` is returned unchanged, because the original name could be either
-    ``a}x`` or ``{a}x}``.
+    """Return the name of a lock, queue or similar object without the braces that the client library
+    has put around it. Return a name that contains further closing braces, or is not enclosed in
+    braces, unchanged.
 
     >>> _strip_braces(b"{nightly}"), _strip_braces(b"{user/7}/edit"), _strip_braces(b"{a}x}")
     (b'nightly', b'{user/7}/edit', b'{a}x}')
     """
+    # The text in braces selects a key's partition. Clients therefore put braces around a name that
+    # has no such text, which keeps all keys of the object in one partition.
+    #
+    # `{a}x}` is left unchanged because it is ambiguous: a client produces it from the name `a}x`,
+    # and also from the name `{a}x}`.
     if len(name) > 2 and name.startswith(b"{") and name.find(b"}") == len(name) - 1:
         return name[1:-1]
     return name

@@ -1,9 +1,11 @@
 """Signed tokens, which authenticate a user to any node after one login.
 
-A token contains the user number, the password version and an expiry time, and is signed with a key
-from the catalog. Nodes do not store tokens. A token becomes invalid when the password changes, the
-user is removed or auth is disabled. The expiry is a catalog log time, so it does not depend on node
-clocks.
+A token contains the user's numeric id, a number that identifies the current password, and an expiry
+time. It is signed with a key that all nodes share. Nodes do not store tokens.
+
+A token becomes invalid when the password changes, the user is removed or auth is disabled. Expiry
+is checked against the timestamps in the Raft log of the cluster's metadata, so it does not depend
+on the local clock of a node.
 """
 
 import hmac
@@ -18,9 +20,11 @@ _FORMAT = 1
 _SIGNATURE_BYTES = 32
 
 RESCUE_NUMBER = 0
-"""The number of the rescue user. It has all permissions and is not in the user table.
+"""The numeric id of the built-in rescue user, with which an operator regains access after losing
+the administrator's credentials.
 
-Creating its token requires a node's disk, which gives full access to the cluster anyway.
+This user has all permissions and is not in the user table. Creating a token for it requires access
+to a node's disk, which gives full access to the cluster anyway.
 """
 
 
@@ -33,7 +37,7 @@ class Identity:
     """An authenticated user."""
 
     number: int
-    """The user number."""
+    """The user's numeric id."""
     name: str
     password_version: int = 0
     """The version of the password used to log in, or 0 for certificate authentication."""

@@ -11,15 +11,20 @@ From this level on, removing a user also deletes the user's sessions and leases.
 ADMIN_RESERVE: Final = 64
 """Connections, sessions or watches that only administrators get, on top of the shared limit."""
 ADMIN_SHARE: Final = 16
-"""An administrator with this many connections, sessions or watches cannot use ADMIN_RESERVE."""
+"""The number of connections, sessions or watches up to which one administrator may use the extra
+capacity that is reserved for administrators.
+"""
 
 UNPRIVILEGED_CONNECTIONS_MAX: Final = 16
 """The maximum number of client streams on one node for a user without any permission."""
 
 
 UNSTORED_SESSION: Final = 1
-"""The session id that a user without write permission gets. No group stores a session with this id,
-because no entry has index 0."""
+"""The placeholder session id that a read-only user gets instead of a real session.
+
+A real session id is derived from the index of a Raft log entry, and is always greater than this
+value.
+"""
 
 
 def exceeded_limit(
@@ -28,7 +33,8 @@ def exceeded_limit(
     """Check whether a user may open one more connection, session or watch. Return "user" if that
     would exceed the per-user limit, "total" if it would exceed the overall limit, or else None.
 
-    The user holds `own` of the `total` items. An `own_max` of 0 is no limit.
+    `total` is the number that all users have open, and `own` is the number that this user has open.
+    `total_max` and `own_max` are the two limits. An `own_max` of 0 means no per-user limit.
 
     >>> exceeded_limit(9, 10, 3, 3, is_administrator=False)
     'user'

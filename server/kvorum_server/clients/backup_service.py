@@ -1,17 +1,19 @@
-"""Cluster.Backup: streams a point-in-time copy of a group's leases and items.
+"""Serves the ``Cluster.Backup`` RPC, which streams a point-in-time copy of one partition's leases
+and key-value items.
 
-An engine view taken between two turns is consistent, because a turn writes its rows and the applied
-index atomically. The group keeps running during a backup. Apart from the reads, the only cost is
-that the old rows in the view cannot be freed.
+The data comes from a read-only snapshot of the storage engine. The snapshot is consistent, because
+a node writes each batch of changes atomically with the applied log index, and takes the snapshot
+between two batches. The partition keeps serving during a backup. Apart from the reads, the only
+cost is that the old rows in the snapshot cannot be freed.
 
-Rows are read on the event loop in small slices. Other work runs between the slices, and each one
-waits for the previous one, so a slow client delays only its own backup. A client that reads nothing
-for the snapshot timeout is disconnected, because it would pin old rows forever. At most
-``backup_streams_max`` backups run concurrently.
+Rows are read on the event loop in small chunks, and other work runs in between. A chunk is read
+only after the previous chunk has been sent, so a slow client delays only its own backup. A client
+that stops reading is disconnected after ``snapshot_timeout_ticks``, so that the old rows can be
+freed. At most ``backup_streams_max`` backups run concurrently.
 
 The client passes a revision from a linearizable read, and the node waits until it has applied that
-revision. A follower can therefore serve a backup that is not stale. A rejection is sent as an
-ordinary error in the first chunk.
+revision. A follower can therefore serve a backup that is not stale. If the node rejects the
+request, the first chunk contains the error.
 """
 
 import asyncio

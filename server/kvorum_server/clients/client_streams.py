@@ -1,9 +1,12 @@
-"""Logic shared by all client streams: numbering, the hello, connection limits and backpressure.
+"""Logic shared by all streams between a node and its clients: stream ids, the handshake, connection
+limits and backpressure.
 
-The ReplicaManager identifies a client by its stream number, so request streams
-(``request_streams.py``) and watch streams (``watch_streams.py``) share one sequence. A stream
-starts with the client's hello, which is validated first. The node replies with its own hello and
-sends it again whenever it changes.
+A node identifies a client by the id of its stream. Request streams (``request_streams.py``) and
+watch streams (``watch_streams.py``) therefore get their ids from the same counter.
+
+A stream starts with the client's handshake message, called the *hello*. The node validates that
+message and replies with its own hello, which lists the cluster's members and partitions. The node
+sends a new hello whenever that information changes.
 """
 
 from collections import Counter, deque
@@ -28,13 +31,21 @@ CONGESTED_PART = 4
 """A client is congested when its outbox exceeds its limit divided by this number."""
 
 CALLERS_KEPT = 1000
-"""The number of closed streams whose callers are kept for the audit log."""
+"""The number of closed streams for which a node remembers the client's address and credentials.
+
+The audit log needs them for requests that finish after their stream has closed.
+"""
 
 NEVER = 1 << 64
-"""Later than any log time."""
+"""A timestamp that is later than any real one. It is the next expiry time while no login token is
+due to expire.
+"""
 
 NO_VERSION = -1
-"""Differs from every table version, including the 0 of a node without a cluster."""
+"""A placeholder version of the partition table, for a client that has not been sent the table yet.
+
+The value is negative because 0 is a real version: that of a node without a cluster.
+"""
 
 
 class BadFrame(ValueError):
@@ -72,7 +83,9 @@ class ClientStreams:
         """The unsent replies of gRPC calls, which share ``replies_bytes_max`` with the streams."""
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
-        """The number of the user, or None without auth, by stream that has sent its hello."""
+        """Maps the id of each stream that has completed its handshake to the numeric id of its
+        user. The user id is None if auth is disabled.
+        """
         self._by_user: Counter[int | None] = Counter()
         self._callers: dict[int, RemoteCaller] = {}
         self._left: deque[int] = deque()
@@ -214,7 +227,9 @@ class ClientStream(QueuedStream[Item]):
         self.number = streams.open(caller)
         self._caller = caller
         self.identity: Identity | None = None
-        """The user at the time of the hello; None if auth was disabled then."""
+        """The user that was authenticated when the client opened this stream, or None if auth was
+        disabled at that time.
+        """
         self.auth_error: Error | None = None
         """The error with which the node ended the stream because its authentication became invalid.
         """
@@ -223,7 +238,9 @@ class ClientStream(QueuedStream[Item]):
         self._streams = streams
         self._is_congested = False
         self._sent_version: int | None = None
-        """The table version of the last hello sent, or None before the client's hello."""
+        """The version of the partition table (the map from keys to nodes) that was last sent to
+        this client. None until the client's handshake message has arrived.
+        """
 
     @property
     def is_greeted(self) -> bool:

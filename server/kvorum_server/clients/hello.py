@@ -1,10 +1,13 @@
-"""The server hello: the cluster id, the node's identity and the partition table.
+"""Builds and caches the *hello*, the handshake message that a node sends to its clients.
 
-The hello is refreshed periodically, and rebuilt only if the catalog or a leader has changed. If the
-table, the members or the feature level differ, the table version is incremented and clients receive
-the new hello. Every reply frame carries the version. Versions are local to a process and cannot be
-compared between nodes. Every node knows a group's replicas from the catalog, but only those
-replicas know its leader.
+The hello contains the cluster id, the node's identity and the partition table, which lists the
+replicas and the leader of each partition. Every node knows the replicas of all partitions, but
+knows the leader only of those that it has a replica of.
+
+The node checks periodically whether the partitions, the members or the feature level (the cluster's
+data format version) have changed. If so, it increments the version of the partition table and sends
+a new hello to its clients. Every reply frame carries that version too. Versions are local to a
+process and cannot be compared between nodes.
 """
 
 from kvorum_proto.kv_pb2 import Partition, PartitionTable, ServerHello

@@ -14,11 +14,13 @@ shrinks with each reply and is reset when the node is idle.
 Urgent requests (lease renewals) are admitted up to twice the limit, so that a flood does not make
 other clients lose their locks.
 
-Bytes are counted per frame and released in proportion to the replies. The count is exact whenever a
-connection has nothing in flight, so rounding errors do not accumulate.
+The sizes of single requests are not tracked. If a connection has 10 requests in flight and one is
+answered, its byte count drops by a tenth. The count returns to zero with the last reply, so
+rounding errors do not accumulate.
 
-This module has no I/O and no clock. It does not weight requests (``replica/reads.py`` and
-``replica/batching.py`` bound their cost per turn), and shares are per connection, not per user.
+This module has no I/O and no clock. Shares are per connection, not per user. Cheap and expensive
+requests count the same; ``replica/reads.py`` and ``replica/batching.py`` limit how much work a node
+does at a time.
 """
 
 from dataclasses import dataclass
@@ -27,7 +29,9 @@ from typing import TypeAlias
 from kvorum_server.replica.batching import retry_after_ms
 
 Connection: TypeAlias = int | str
-"""The number of a stream, or the name of a gRPC connection."""
+"""The type of a client connection's id: an integer for a stream of kvorum's own protocol, or a
+string for a gRPC connection.
+"""
 
 
 @dataclass(slots=True)

@@ -63,10 +63,14 @@ class Logins:
         self._checking = asyncio.Lock()
         self._waiting = 0
         self._latest: dict[str, asyncio.Task[bool]] = {}
-        """The last pending attempt of each source."""
+        """Maps each client IP address (or IPv6 network) to the task of its newest unfinished
+        password check.
+        """
         self._secret = secrets.token_bytes(32)
         self._known: OrderedDict[Attempt, bool] = OrderedDict()
-        """The cached result of each attempt, oldest first."""
+        """A cache of password checks, oldest first. It maps each login attempt (a user name and
+        hashes of the stored and the given password) to whether the password was correct.
+        """
         self._dummy_hash: PasswordHash | None = None
 
     async def login(self, request: bytes, context: ServicerContext) -> bytes:
@@ -131,8 +135,8 @@ class Logins:
         return identity.name, "password" if identity.password_version else "certificate"
 
     async def _preview(self, parsed: WhoAmIRequest, caller: RemoteCaller) -> tuple[str, str]:
-        """Return the user that the caller would be authenticated as if auth were enabled, and the
-        login method.
+        """Return the caller's user name and authentication method while auth is disabled. The
+        result shows which user the caller's credentials will identify once auth is enabled.
         """
         if parsed.HasField("login"):
             check_encrypted(caller)
@@ -254,17 +258,17 @@ class Logins:
         password: str,
         host: str,
     ) -> bool:
-        """Return whether `password` is correct for `user`.
+        """Return whether `password` is correct for `user`. Raise LoginRejected if the client
+        address `host` has had too many failed logins.
 
-        Logins from one network source are checked one at a time. `previous` is the task of the
-        preceding check, or None.
-
-        A wrong password counts towards the limit on failed logins only the first time that it is
-        sent, because many programs may keep sending the same outdated password.
+        `previous` is the task of the preceding password check from that address, or None. This
+        method waits for that task first. `attempt` is the key under which the result is cached.
         """
         if previous is not None:
             await asyncio.wait([previous])
         self._check_delay(host)
+        # A cached wrong password does not count as another failed login, from any address, because
+        # many programs may keep sending the same outdated password.
         if attempt in self._known:
             return self._known[attempt]
         async with self._checking:

@@ -59,7 +59,9 @@ class ReclaimService:
         self._runs: set[asyncio.Task[str]] = set()
         self._next_run: asyncio.Task[str] | None = None
         self._reclaimed: dict[int, int] | None = None
-        """The compacted revisions at the start of the last run, by the replicas' key prefixes."""
+        """Maps each replica's storage id to the revision up to which its history was compacted when
+        this node last started to free disk space. None before the first time.
+        """
         self._pause_until = 0.0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:

@@ -102,7 +102,9 @@ class WatchStreams:
         self._open: dict[int, WatchStream] = {}
         self._subscribers: dict[int, Callable[[Watched], None]] = {}
         self.revalidate_subscribers: Callable[[], None] = lambda: None
-        """Set by the owner of the in-process subscribers, which knows their credentials."""
+        """A callback that is called after user accounts have changed. It checks the credentials for
+        the watches that run inside the server process, such as those of the gRPC gateway.
+        """
 
     def open(self, caller: RemoteCaller) -> WatchStream:
         """Create and register a stream that carries one client's watches."""
@@ -134,8 +136,10 @@ class WatchStreams:
         return number
 
     def request_progress(self, number: int, group: int) -> None:
-        """Request a progress notification for the watches of stream `number` on the Raft group
-        `group`. `number` must be a stream id returned by :meth:`subscribe`.
+        """Ask this node to send a progress notification for a subscriber's watches on the Raft
+        group `group`.
+
+        `number` is the id that :meth:`subscribe` returned to that subscriber.
         """
         self._streams.post(WatchesRequested(number, (), (), (group,)))
 
@@ -172,8 +176,10 @@ class WatchStreams:
 
 
 def frames_of(waiting: Iterable[Watched], first: EncodedWatchedFrame) -> Iterator[bytes]:
-    """Encode queued watch events, errors and progress notifications as frames of bounded size.
-    `first` is the initial frame, which may already have contents.
+    """Yield serialized frames of bounded size that contain the watch events, errors and progress
+    notifications in `waiting`.
+
+    The data is appended to the frame `first` until that frame is full, and then to new frames.
     """
     frame, size = first, 0
     for watched in waiting:

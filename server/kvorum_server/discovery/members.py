@@ -1,11 +1,12 @@
-"""Builds the view of the cluster that a node publishes through DNS: members and their health.
+"""Builds the list of cluster members, with their health, that a node publishes through DNS.
 
-A member is healthy if this node has a stream to it and it is not leaving, draining or stopping. A
-stream breaks as soon as the peer process dies, regardless of leadership, so a dead node disappears
-from all responses after one failed reconnect.
+A member is healthy if this node is connected to it and it is not leaving, draining or stopping. A
+connection breaks as soon as the peer process dies, regardless of leadership. A dead node therefore
+disappears from all DNS responses after one failed reconnect.
 
-A node that cannot reach a majority of the catalog's voters has no view. Otherwise it would report
-all other nodes as dead and direct clients to itself, although it cannot serve them.
+A node publishes the list only if it can reach a majority of the voters in the Raft group that
+stores the cluster's metadata. Otherwise an isolated node would report all other nodes as dead and
+direct clients to itself, although it cannot serve them.
 """
 
 from kvorum_server.discovery.records import KnownNode, ZoneView

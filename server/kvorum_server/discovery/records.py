@@ -34,7 +34,9 @@ TTL_SECONDS = 1
 """How long resolvers may cache a response, including a negative one."""
 WEIGHT_MAX = 65_535
 _HEAD = struct.Struct("!HHIH")
-"""Type, class, TTL and data length."""
+"""The binary layout of the fields that follow the name in a DNS record: type, class, TTL and data
+length.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,9 @@ class Records:
         self._by_name: dict[Name, dict[RdataType, list[bytes]]] = {zone: {}}
         self.leader = self.name("leader")
         self.targets: list[bytes] = []
-        """Address records of the healthy nodes, with names, for the additional section."""
+        """The encoded A and AAAA records of the healthy nodes, each including its DNS name. They
+        are sent in the additional section of responses to SRV and NS queries.
+        """
         for name in ("nodes", "leader", "_kvorum._tcp"):
             self._add_name(self.name(name))
         self._server = zone

@@ -100,13 +100,12 @@ def join_or_bootstrap(
     """Decide from DNS records whether this node joins a running cluster or bootstraps a new one.
     Raise DiscoveryIncomplete if neither is possible yet.
 
-    `addresses` are the SRV records by node name, and `members` the addresses of nodes that already
-    have a cluster. If there are members, this node joins through them, as with ``join``. Otherwise
-    it bootstraps a new cluster, as with ``initial_cluster``, with the nodes sorted by name.
+    `addresses` maps the node names in the SRV records to their addresses. `members` lists the
+    addresses of those nodes that already belong to a cluster.
 
-    Records appear one by one and DNS may be stale, so a partial list must not start a cluster. A
-    node waits until the records name exactly ``discovery_nodes`` nodes, including itself. Nodes
-    that have seen different records reject each other.
+    If `members` is not empty, the result contains those addresses, through which this node joins.
+    Otherwise it contains the initial nodes of a new cluster. A new cluster requires that the
+    records name exactly ``config.discovery_nodes`` nodes, including this one.
 
     >>> config = Config(name="n4", discovery_srv="_kvorum._tcp.a")
     >>> join_or_bootstrap(config, {"n1": "a:1"}, ["a:1"]).members
@@ -115,6 +114,8 @@ def join_or_bootstrap(
     if members:
         return Found(members=tuple(members))
     names = ", ".join(sorted(addresses)) or "no nodes"
+    # Records appear one by one and DNS may be stale, so a partial list must not start a cluster.
+    # Nodes that have seen different records reject each other.
     if len(addresses) != config.discovery_nodes:
         raise DiscoveryIncomplete(
             "DNS discovery found the wrong number of nodes: the SRV lookup of "

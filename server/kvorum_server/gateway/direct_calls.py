@@ -1,9 +1,13 @@
-"""Serves Get and the writes of ``kvorum.v1.Store`` without a task, future or timer per call.
+"""Serves ``Get`` and the write methods of the gRPC service ``kvorum.v1.Store``. For speed, it uses
+callbacks instead of an asyncio task, future or timer per call.
 
-If this node leads the partition, the request goes straight to its replica (``local_requests.py``).
-Otherwise, or if that attempt fails, it goes to the dispatcher of the user's client, and the call is
-the request's promise. The dispatcher sends one frame per leader and loop iteration, for all
-connections, and retries until the deadline. Writes use a session, so each is applied once.
+If this node leads the key's partition, a request goes straight to the local replica
+(``local_requests.py``).
+
+Otherwise, or if that attempt fails, the node forwards the request with the kvorum client library.
+The node runs one instance of that library per user. The library combines the requests from all of
+the user's connections into one message per leader and event loop iteration, and retries them until
+their deadline. A retried write is applied only once.
 """
 
 import asyncio
@@ -46,13 +50,23 @@ from kvorum_server.transport.http2.call import NEVER, Call
 from kvorum_server.transport.http2.task_call import Tasks
 
 TXN_RESULT_BYTES_MAX: Final = 4 << 20
-"""The default limit of gRPC clients for a received message."""
+"""The size limit for a txn's response, in bytes. If fetching the values that the txn has read
+exceeds this limit, the call fails.
+
+By default, gRPC clients do not accept larger messages.
+"""
 
 LOCAL_WRITE_BYTES_MAX: Final = 64 << 10
-"""Larger writes gain little from the direct path, and the dispatcher checks their size."""
+"""The maximum size in bytes of a write that is passed straight to this node's replica.
+
+A larger write is sent through the kvorum client library, which validates its size. Bypassing the
+library would save little time for such a write.
+"""
 
 CANCELLED_SECONDS: Final = 2.0
-"""How long a cancelled call keeps its share while it waits for the leader's response."""
+"""How many seconds a cancelled gRPC call keeps waiting for the leader's response. During that time,
+it still counts against the limit on calls in flight.
+"""
 
 
 class Requester:
@@ -107,7 +121,9 @@ class DirectCall(ABC):
         self._call = call
         self._has_share = self._is_done = False
         self._is_local = False
-        """Whether the request waits for a replica on this node instead of the dispatcher."""
+        """Whether the request was passed straight to a replica on this node and is waiting for that
+        replica's response.
+        """
         self._caller: Caller | None = None
         self._request: Request | None = None
         self._task: asyncio.Task[None] | None = None
@@ -118,11 +134,10 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:
-        """Send this gRPC call's request to the cluster through the kvorum client that is embedded
-        in this node.
+        """Send this gRPC call's request to the cluster.
 
-        `caller` is that client's object for sending requests, not the remote gRPC client. It must
-        already have loaded the mapping from keys to partitions.
+        `caller` is the internal kvorum client with which the node forwards requests. That client
+        must already know which partition holds each key.
         """
 
     @abstractmethod
@@ -302,8 +317,10 @@ class DirectRead(DirectCall):
 
     @abstractmethod
     def _restarted(self) -> "DirectRead":
-        """Return a new handler for the same gRPC call. The new handler repeats the call's read
-        after the first response was discarded because the send buffer was full.
+        """Return a new handler for the same gRPC call, which will read the key again.
+
+        A second read is needed if the result of the first was discarded because the send buffer was
+        full.
         """
 
     @abstractmethod
@@ -404,11 +421,10 @@ class DirectWrite(DirectCall):
         """
 
     def _write(self, message: bytes, command: wire.Submission) -> None:
-        """Send the write `command` to the cluster. `message` is the gRPC request from which it was
-        built.
+        """Send this gRPC call's write to the cluster. `message` is the serialized gRPC request.
 
-        The caller must already have added `command` to ``self._batch``. That batch belongs to this
-        gRPC call, and must hold only this one command.
+        The write is sent as ``self._batch``, a list of commands. The caller must already have added
+        `command` to that list as its only element.
         """
         self._size_bytes = len(message)
         if self._requester.origin:
