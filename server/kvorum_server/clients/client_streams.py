@@ -197,8 +197,9 @@ class ClientStreams:
             )
         if frame.hello.namespace or frame.hello.credential:
             raise BadFrame(
-                "this version does not support namespaces or credentials in the handshake "
-                "(hello); omit them"
+                "the client set the field 'namespace' or 'credential' in its handshake message, "
+                "but the server does not support namespaces or credentials in that message; use a "
+                "client library that leaves both fields empty, such as kvorum's own"
             )
         ours = self.hello().cluster_id
         if ours and frame.hello.cluster_id not in (b"", ours):
