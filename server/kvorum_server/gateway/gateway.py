@@ -97,7 +97,9 @@ class Gateway:
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)
-        """The gateway as the caller of its own node."""
+        """The address and TLS identity that the gateway presents when it sends requests to this
+        node.
+        """
         self._local = LocalRequests(node.manager, node.clients, node.sessions, self._own_caller)
         self._limits = Limits(node.config)
         self.streams = OpenStreams(guard)
@@ -134,12 +136,12 @@ class Gateway:
 
     @contextlib.asynccontextmanager
     async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield a temporary ``AsyncClient`` that can watch keys with the permissions of the remote
-        user `caller`.
-
-        Use this method instead of :meth:`client` for watches. The shared client from that method
-        cannot open a watch stream to the local node.
+        """Yield a temporary ``AsyncClient`` that watches keys on behalf of the remote user
+        `caller`, with that user's permissions. The client is closed when the ``async with`` block
+        ends.
         """
+        # The shared client of `client()` is not used here. Its watches are the fallback for an
+        # unusable local replica, so it never opens a watch stream to this node.
         client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
         try:
             with on_behalf_of(self._origin(caller)):

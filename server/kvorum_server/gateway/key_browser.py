@@ -150,7 +150,9 @@ async def list_leases(client: AsyncClient, after: int | None) -> Json:
 
 
 async def read_lease(client: AsyncClient, lease: int) -> Json:
-    """Return the TTL and the first keys of the lease with the id `lease`."""
+    """Return a JSON object with the TTL and the attached keys of the lease with the id `lease`. At
+    most ``ROWS_MAX`` keys are listed.
+    """
     info = await client.lease_info(lease, timeout=READ_SECONDS)
     if info is None:
         return {"lease": None}

@@ -1,8 +1,11 @@
-"""Sends gets and writes straight to this node's replicas, and passes their results on unparsed.
+"""The fast path for gRPC gets and writes that a replica on this node can serve.
 
-This is only a first attempt. A request that a replica rejects, or does not answer promptly, is
-forwarded through the client library, which retries it. A forwarded write keeps its session and
-sequence number, so it is applied only once.
+A request is passed directly to the local replica. A successful result is returned to the gRPC
+handler as bytes, without being parsed.
+
+If the replica rejects the request or responds too slowly, the handler falls back to kvorum's client
+library. The library retries the request, possibly on another node. A retried write keeps its
+session and sequence number, so it is applied only once.
 """
 
 import asyncio
@@ -23,7 +26,10 @@ ERROR_TAG: Final = Result.ERROR_FIELD_NUMBER << 3 | 2
 
 SWEEP_SECONDS: Final = 0.25
 WAIT_SECONDS_MAX: Final = 1.0
-"""A replica that takes longer may have lost its leadership without knowing it."""
+"""How long a request waits for a response from this node's replica before it is retried.
+
+A replica that does not respond in this time may have lost its leadership without knowing it.
+"""
 
 
 class LocalRequest(Protocol):

@@ -37,7 +37,12 @@ class OpenStreams:
     def __init__(self, guard: CallGuard) -> None:
         self._guard = guard
         self._calls: dict[tuple[str, RemoteCaller, bool], dict[Interrupt, bool]] = {}
-        """Whether each call is endless, by method, caller and whether it started without auth."""
+        """The running calls, grouped by (RPC method, client, whether the call started without a
+        user).
+
+        Each group maps the callback that interrupts a call to True if that call may run
+        indefinitely.
+        """
         self._timer: asyncio.TimerHandle | None = None
         self._is_stopping = False
 

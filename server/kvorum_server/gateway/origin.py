@@ -12,7 +12,9 @@ from typing import Final
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 ORIGIN_LEVEL: Final = 5
-"""The feature level from which all nodes accept a request with an origin."""
+"""The first feature level (cluster-wide format version) at which a forwarded request may include
+its *origin*: the address of the client that first sent it.
+"""
 
 ORIGIN: ContextVar[str] = ContextVar("origin", default="")
 

@@ -20,10 +20,14 @@ KINDS = {
     "elections": ("election",),
     "queues": ("queue",),
 }
-"""The kinds of objects on each page of the dashboard, in the order of their keys."""
+"""Maps the name of a dashboard page to the kinds of locks, elections or queues that it lists.
+
+Each tuple must be sorted, because pagination follows the stored keys, which start with the kind.
+"""
 NAMES_MAX = 20
 ENTRIES_MAX = 10
-"""The number of clients or jobs that are shown per object."""
+"""The maximum number of clients or jobs that the dashboard lists for one lock, election or queue.
+"""
 
 
 async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes) -> Json:

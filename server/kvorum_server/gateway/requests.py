@@ -20,7 +20,10 @@ DEFAULT_SECONDS: Final = 5.0
 """How long the cluster may spend on a call without a deadline."""
 RESPONSE_SECONDS_MIN: Final = 0.1
 RESPONSE_SECONDS_MAX: Final = 1.0
-"""A fifth of the caller's deadline, within these bounds, is reserved for the response."""
+"""The maximum time that is set aside, before a gRPC call's deadline, for sending the response.
+
+Normally a fifth of the remaining time is set aside; see :func:`cluster_timeout`.
+"""
 
 
 def cluster_timeout(remaining: float | None) -> float:

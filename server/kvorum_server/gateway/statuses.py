@@ -31,7 +31,10 @@ OF_CODES = {
     wire.REQUEST_ID_REUSED: ErrorStatus(Status.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
     wire.REQUEST_IDS_FULL: ErrorStatus(Status.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
 }
-"""Rejections that have no error class of their own in the library."""
+"""Maps an internal error code to the gRPC status and the error name that the client receives.
+
+It lists only the codes that have no exception class of their own.
+"""
 
 OF_ERRORS = {
     errors.InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
@@ -60,7 +63,10 @@ OF_ERRORS = {
     errors.UnknownOutcome: ErrorStatus(Status.DEADLINE_EXCEEDED, "UNKNOWN_OUTCOME"),
     errors.KvorumError: ErrorStatus(Status.UNKNOWN, "UNSPECIFIED"),
 }
-"""An error that is not listed uses the entry of its nearest base class."""
+"""Maps an exception class to the gRPC status and the error name that the client receives.
+
+A class that is not listed uses the entry of its nearest base class.
+"""
 
 
 def error_status(error: errors.KvorumError) -> ErrorStatus:

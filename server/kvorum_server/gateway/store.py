@@ -31,12 +31,18 @@ Even with one more item of 1.5 MiB, it stays below the 4 MiB that most clients a
 PAGE_BYTES = 1 << 20
 PAGES_PER_CONNECTION = 8
 PAGES_PER_NODE = 16
-"""The pages that are read concurrently per source. The reply budget counts them only later."""
+"""The maximum number of result pages that a node reads concurrently for scans of the same
+partitions.
+
+This bounds memory use, because the limit on buffered replies does not count a page that is still
+being read.
+"""
 
 PageSource: TypeAlias = tuple[tuple[int, ...], bool]
-"""The partitions of a scan, and whether it allows stale reads.
+"""What a scan reads from: (the ids of its partitions, whether stale reads are allowed).
 
-Each source has its own limits, so that scans that wait for a missing leader do not delay others.
+The limits on concurrent page reads apply separately to each such pair. Scans of a partition that
+has no leader therefore do not delay other scans.
 """
 
 Serve: TypeAlias = Callable[[Requester, NodeClient, bytes, TaskCall], Awaitable[None]]

@@ -46,9 +46,9 @@ class EventBatch:
         self.encoded = encoded
         self.last_revision = events[-1].item.mod_revision
         self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
-        """The number of events that have the last revision."""
+        """The number of events in this batch whose revision is ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
-        """The results of ``EventEncoder.split``, by the number of events in the first part."""
+        """A cache for splitting this batch in two. It maps n to (the first n events, the rest)."""
 
 
 class EventEncoder:
@@ -123,7 +123,10 @@ class Position:
         self.revision = revision
         self.seen = 0
         self.to_skip = 0
-        """The number of events that the current source will repeat."""
+        """The number of upcoming events to discard because they were already delivered.
+
+        A resumed watch restarts at the first event of a revision, so it can receive duplicates.
+        """
 
     def advance(self, next_revision: int) -> None:
         """Record that all events before `next_revision` were delivered."""
@@ -169,10 +172,10 @@ class ProgressListener:
 
 
 class Relay:
-    """Receives one partition's watch events from any node, by using the client library.
+    """Receives one partition's watch events from another node, for use when this node's replica
+    cannot serve the watch.
 
-    It implements the library's future-like ``Promise`` interface, through which it is notified of
-    new events.
+    The callback `wake` is called whenever new events arrive. Call :meth:`take` to get them.
     """
 
     def __init__(self, caller: Caller, create: WatchCreate, wake: Callable[[], None]) -> None:
@@ -180,6 +183,8 @@ class Relay:
         self._registry = caller.connections.watches
         self._reader = self._registry.begin([create], self._pump.loop.time())
         self._reader.event_of = lambda message: cast(Any, message)  # keep the messages as they are
+        # The client library expects a future here, and calls `set_result` when events arrive. This
+        # object imitates a future that `take` resets, so it can be notified repeatedly.
         self._reader.wanted = self
         self._wake = wake
         self._is_woken = False
@@ -261,8 +266,8 @@ class Subscription:
     The `wanted` argument is the watch request with the key range. `starts` maps each watched
     partition to the first revision to deliver.
 
-    `on_progress` is for subscribers that need to know where a revision ends. It is called whenever
-    ``positions`` may have advanced, and soon after the last event of each revision.
+    The optional callback `on_progress` is called whenever the watch may have reached a later
+    revision. It is also called soon after all events of a revision have been delivered.
     """
 
     def __init__(
@@ -282,18 +287,25 @@ class Subscription:
         self._subscriber = subscriber
         self._wanted = wanted
         self.positions = [Position(group, revision) for group, revision in starts.items()]
-        """Each position's index plus one is its watch id."""
+        """How far the watch has progressed in each watched partition.
+
+        This node's replicas refer to the partition at index i by the watch id i + 1.
+        """
         self._encoder = encoder
         self._watches = watches
         self._remote = remote
         self._identity = identity
         self._caller = caller
         self._stream: int | None = None
-        """The stream number of this subscription while it is attached."""
+        """The id under which this watch is registered with the node. None while event delivery is
+        stopped.
+        """
         self._relays: dict[Position, Relay] = {}
 
     def attach(self) -> None:
-        """Start or resume delivering events."""
+        """Start delivering the changes of the watched keys to the subscriber. If delivery was
+        paused, continue after the last delivered event.
+        """
         creates = [self._create(position) for position in self.positions]
         for number, create in enumerate(creates, 1):
             create.watch = number
@@ -347,8 +359,8 @@ class Subscription:
             self.attach()
 
     def check_relays(self, silence_seconds_max: float) -> None:
-        """Raise TooStale if another node that forwards events for this watch has stopped
-        responding. The client can then resume the watch elsewhere.
+        """Raise TooStale if this watch gets its events from a remote node and that node has stopped
+        responding.
 
         A node counts as unresponsive if it has sent neither events nor progress notifications for
         `silence_seconds_max` plus a grace period.

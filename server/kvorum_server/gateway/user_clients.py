@@ -15,9 +15,11 @@ USERS_MAX = 64
 """Idle clients are closed when there are more clients than this."""
 
 ClientKey: TypeAlias = tuple[int, bool] | None
-"""A user's number and whether it logged in with a password; None while auth is disabled.
+"""The key of a cached client: (user id, whether the user logged in with a password). None while
+auth is disabled.
 
-Password logins have their own client, so that the serving node verifies the password version too.
+A password login becomes invalid when the password changes, but a certificate login does not. The
+two therefore cannot share a client.
 """
 
 

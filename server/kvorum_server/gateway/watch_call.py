@@ -1,4 +1,4 @@
-"""Serves a watch from a subscription, for ``kvorum.v1.Store/Watch`` and the REST API."""
+"""Streams the events of a watch to its client, for ``kvorum.v1.Store/Watch`` and the REST API."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -92,7 +92,11 @@ class WatchCall:
         self._output = output
         self._subscription = subscribe(self)
         self._detached: asyncio.Future[int | KvorumError]
-        """Receives the size of the batch that did not fit, or the error that ends the watch."""
+        """A future that completes when event delivery stops.
+
+        If the send buffer is full, its result is the number of bytes that must be sent next. If the
+        watch has failed, its result is the error.
+        """
         self._is_quiet = False
 
     async def run(

@@ -22,7 +22,10 @@ PART_BYTES: Final = 64 << 10
 TRANSFER_SECONDS: Final = 30.0
 """The time for a client to send a request, or to read a part of the response to a finished call."""
 STALL_SECONDS: Final = 5.0
-"""While memory is scarce, a client that takes this long to read one message is disconnected."""
+"""How long a client may take to read one response message before it is disconnected.
+
+This applies only while the buffers of all HTTP API calls exceed a quarter of their memory limit.
+"""
 
 HTTP_STATUSES: Final[Mapping[Status, HTTPStatus]] = {
     Status.CANCELLED: HTTPStatus.REQUEST_TIMEOUT,
@@ -100,7 +103,11 @@ class ApiCalls:
         # The limits are separate, so that watches cannot keep out writes and lease renewals.
         self._waiting_calls, self._other_calls = limit("HTTP watches"), limit("HTTP calls")
         self.running = 0
-        """The number of calls in progress that do not count against the HTTP connection limit."""
+        """The number of API calls in progress.
+
+        The HTTP server subtracts this number from its connection count, because API calls have
+        their own limits.
+        """
         self.is_stopping = False
         """Whether new calls must be rejected because the node is shutting down."""
 
@@ -154,7 +161,11 @@ class HttpExchange:
             self._writer = asyncio.create_task(self._write_stream())
 
     def can_send(self, size: int) -> bool:
-        """Return whether the call and the node have capacity for a response of `size` bytes."""
+        """Return whether a message of `size` bytes may be added to this HTTP response now.
+
+        Return False if the response is closed or has too much unsent data. For a large message,
+        also return False if the node's HTTP buffers use too much memory.
+        """
         has_memory = size <= SMALL_REPLY_BYTES or self._buffers.has_capacity.is_set()
         return has_memory and self._unsent_bytes <= PART_BYTES and not self._is_closed
 

@@ -30,7 +30,10 @@ from kvorum_server.transport.status import Status
 
 HEADERS: Final = {"Content-Type": "application/json", "X-Content-Type-Options": "nosniff"}
 QUICK_MESSAGE_BYTES: Final = 512
-"""A message of at most this size is encoded without waiting for other calls."""
+"""The size of the largest response message that is converted to JSON immediately.
+
+Larger messages are converted one chunk at a time, so that they do not block the event loop.
+"""
 
 
 def json_response(document: object, status: int = HTTPStatus.OK) -> web.Response:

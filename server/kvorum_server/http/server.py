@@ -27,14 +27,19 @@ from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, Unauthe
 from kvorum_server.types import OperatorLog
 
 CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
-"""The HTTP connection limit per port, which leaves file descriptors for the log and the state.
+"""The maximum number of HTTP connections per port.
 
-Probes count as unauthenticated connections, so they can be evicted. Connections with a running call
-of the REST API or etcd's JSON gateway have their own limits.
+The limit leaves file descriptors for the Raft log and the storage engine. Connections with a
+running call of the REST API or etcd's JSON gateway are not counted; they have their own limits.
+Health checks count as unauthenticated connections, which the node may close to admit new ones.
 """
 
 API_PREFIXES = (*ETCD_PREFIXES, *REST_PREFIXES)
-"""The paths whose handlers authorize requests themselves, because their errors differ."""
+"""The URL path prefixes of etcd's JSON gateway and of the REST API.
+
+The handlers of these paths authorize requests themselves, because each API has its own format for
+error responses.
+"""
 
 LINE_BYTES_MAX = 8190
 """The limit on a request line, not counting the keys in its URL."""

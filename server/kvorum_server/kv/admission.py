@@ -51,8 +51,8 @@ class Admission:
     a zero byte followed by a letter, which the client library uses for locks and queues. A key
     range may start at a reserved key, so that it can cover all keys.
 
-    Among the operations of one txn branch, including both branches of nested txns, no key may be
-    put twice, or both put and deleted. An increment counts as a put.
+    A txn is rejected if a single execution could put a key twice, or both put and delete it. An
+    increment counts as a put.
 
     `tokens` is the range of key hashes that this partition owns. A key that hashes to another
     partition is rejected. A key range may span partitions; each partition handles its own keys.
@@ -404,7 +404,11 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
 # --- Duplicate writes ---
 
 _Keys = tuple[bytes, bytes]
-"""The first and last key that a put may write. They differ only for a sequential put."""
+"""The lowest and highest key that one put may write.
+
+They are equal unless the put is *sequential*, which means that the server appends a generated
+number to the key.
+"""
 
 _Ranges = list[tuple[bytes, bytes]]
 
@@ -424,6 +428,7 @@ def _written(branch: Iterable[Operation]) -> tuple[set[_Keys], _Ranges]:
     for operation in branch:
         if not operation.HasField("txn"):
             continue
+        # Only one branch of a nested txn runs, so its two branches may write the same key.
         keys_then, ranges_then = _written(operation.txn.success)
         keys_else, ranges_else = _written(operation.txn.failure)
         ranges = ranges_then + ranges_else

@@ -1,9 +1,13 @@
-"""A cache of the current values of recently used keys, so that hot keys skip the engine.
+"""A cache of the current values of recently used keys, which saves reads from the storage engine.
 
-All partitions of a node share one cache. A row key starts with its replica's prefix (its *space*),
-and only one state machine writes to a space. Every change calls ``put`` or ``forget`` before the
-next read, so the cache agrees with the overlay and the engine. Rows of a dropped space simply age
-out, because a running node never reuses a space.
+All partitions of a node share one cache. They do not collide, because each storage key starts with
+a prefix that is unique to its replica.
+
+The cache is never stale. Only a replica's own state machine writes its keys, and it calls ``put``
+or ``forget`` for every change before the next read.
+
+The cached rows of a deleted replica are not removed explicitly. They are never read again, because
+a running node never reuses a prefix, so they are evicted eventually.
 """
 
 ROW_OVERHEAD_BYTES = 160

@@ -17,7 +17,13 @@ Position = tuple[int, int]
 """A revision and the index of an event within it."""
 
 Change = tuple[Position, bytes, bytes, int]
-"""A watch event: position, key, encoded version, and the previous version's revision (or 0)."""
+"""A watch event, as a tuple of:
+
+* its revision and its index within that revision;
+* the key;
+* the key's new value and metadata, encoded as in storage;
+* the revision of the key's previous value, or 0 if the key did not exist.
+"""
 
 
 class Changes:
@@ -45,12 +51,11 @@ class Changes:
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
-        """The compacted revision plus one, as of the last :meth:`listen`.
+        """The oldest revision that a running watch may still need to deliver. A watch that is
+        further behind fails.
 
-        A watch fails if its next revision is compacted. This value is updated only after new events
-        were delivered, so a compaction in the same batch of log entries cannot fail a watch that
-        was up to date. The delay is safe, because compacted data is not deleted until a later turn
-        of the node's main loop.
+        It is set to the compacted revision plus one each time the buffered events have been
+        delivered.
         """
 
     @property
@@ -71,8 +76,8 @@ class Changes:
         return max(self.oldest_revision - 1, last_deleted + 1)
 
     def listen(self) -> None:
-        """Start buffering the Raft group's new watch events in memory, and discard any events
-        buffered so far.
+        """Reset the in-memory buffer of recent watch events to empty, and collect new events in it
+        from now on.
 
         Call this when the first watch starts, and again each time the buffered events have been
         delivered.
@@ -81,6 +86,9 @@ class Changes:
         # events from storage.
         self._versions.recent, self._versions.replaced = [], {}
         self._recent_from = self.next_position
+        # Update this only now, after the buffered events were delivered. Otherwise a compaction in
+        # the same batch of log entries could fail a watch that was up to date. The delay is safe,
+        # because compacted data is not deleted until a later iteration of the node's main loop.
         self.oldest_revision = self._versions.compacted_revision + 1
 
     def ignore(self) -> None:

@@ -1,9 +1,13 @@
-"""When to compact the history, and how to reclaim its space.
+"""Decides when to compact the history of keys, and deletes the compacted history from storage.
 
-Compaction is a cheap log command. It only raises the compacted revision C, and reads below C are
-rejected from then on. Each replica later deletes the unreachable rows in small batches.
-This cleanup is not logged, so apply must never depend on its progress. It keeps the events of C,
-because etcd's clients may watch from the compacted revision, but not the versions they replaced.
+Compaction is a cheap command in the Raft log. It only raises the compacted revision C. Reads below
+C are rejected from then on.
+
+Each replica later deletes the obsolete rows in small batches. This cleanup does not go through the
+log, so the result of a command must never depend on how far the cleanup has progressed.
+
+The cleanup keeps the watch events of revision C itself, because etcd clients may start a watch at
+C. It does delete the old values that were overwritten or deleted at C.
 """
 
 from collections import deque
@@ -32,10 +36,10 @@ from kvorum_server.storage.rows import (
 )
 
 EVENT_BYTES = 4 * KIB
-"""Reading this many bytes of history counts as one more event toward the size of a batch.
+"""The number of bytes that count as one extra event when compacted history is deleted.
 
-With default options, a node can then delete 160 MiB of history per second, which is more than it
-can write.
+The deletion runs in batches with a limited number of events, so this also limits the bytes in a
+batch. With default options, a node can delete 160 MiB per second, which is more than it can write.
 """
 
 SAMPLES = 16
@@ -73,14 +77,18 @@ class Cleaner:
         self._cursor = overlay.get(self._cursor_key) or b""
         self._cleared_revision = 0
         self._last_kept = b""
-        """The key of the last event row that was visited but kept."""
+        """The storage key of the last row of watch events that was cleaned up but not deleted.
+
+        The events of the compacted revision itself are kept. The next batch starts after this key,
+        so that it does not process them again.
+        """
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:
         """Delete one batch of the history that compaction at `compacted_revision` has made
         obsolete. Return whether more may be left.
 
-        `events_max` is a soft limit on the number of watch events to process in this call. Large
-        events count as several.
+        `events_max` is the approximate batch size, as a number of past changes to keys. A change
+        with a large value counts as several.
         """
         if self._cleared_revision == compacted_revision:
             return False
@@ -157,7 +165,7 @@ class Retention:
         self._revisions_max = config.history_revisions_max
         self._age_ms = config.history_age_ms
         self._samples: deque[tuple[int, int]] = deque()
-        """(log time, revision at that time) pairs, oldest first; see ``SAMPLES``."""
+        """Pairs of (timestamp of a Raft log entry in ms, revision at that time), oldest first."""
 
     def load(self, view: RowSource, space: int, oldest_revision: int, revision: int) -> None:
         """Rebuild the (time, revision) samples that are used to estimate the age of revisions. They

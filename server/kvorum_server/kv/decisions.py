@@ -42,14 +42,15 @@ class Decision(NamedTuple):
     outcome: TransactionOutcome
     since: int
     participants: tuple[GroupId, ...]
-    """The participants that have not finished."""
+    """The Raft groups in the transaction that have not yet confirmed that they applied the outcome.
+    """
 
 
 class Decisions:
-    """The stored outcomes of the transactions that one group has decided.
+    """Stores the outcomes (commit or abort) of the transactions that one Raft group has decided.
 
-    The rows are ordered by the transaction's deadline, ``not_after``. Only records with unfinished
-    participants are kept in memory; completed records can be numerous and are read on demand.
+    Outcomes are stored in the order of their transactions' deadlines. An outcome is also kept in
+    memory until all groups in the transaction have confirmed that they applied it.
     """
 
     __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "_retention_ms", "unsettled")
@@ -62,7 +63,11 @@ class Decisions:
         self.unsettled = self._load()
         """Records with unfinished participants, by transaction number."""
         self._oldest_completed = 0
-        """A lower bound for the deadlines of all completed records. Only the leader uses it."""
+        """A lower bound (ms) for the commit deadlines of the completed transactions whose outcomes
+        are still stored.
+
+        The leader uses it to skip the search for expired outcomes while none can exist.
+        """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
         """Return a transaction's recorded outcome, or PENDING if there is no record."""

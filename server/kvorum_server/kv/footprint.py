@@ -25,8 +25,8 @@ class KeySet(NamedTuple):
         return not self.keys.isdisjoint(other.keys) or self._covers(other) or other._covers(self)
 
     def _covers(self, other: "KeySet") -> bool:
-        """Return whether a key range of this set contains one of the single keys of `other`, or the
-        start key of one of the ranges of `other`.
+        """Return whether any range in ``self.ranges`` contains a key from `other`. For a range in
+        `other`, only its start key is checked.
         """
         return any(
             any(is_in_range(key, start, end) for key in other.keys)

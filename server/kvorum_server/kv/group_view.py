@@ -33,7 +33,10 @@ from kvorum_server.storage.rows import (
 from kvorum_server.types import GroupId
 
 REVISION_BUMP_DEFAULT = 1_000_000_000
-"""How far a restore or recovery advances revisions, to exceed any that were issued and lost."""
+"""The default number that a restore or recovery adds to the revision.
+
+Writes made after a backup are lost in a restore. The large increase avoids reusing their revisions.
+"""
 
 LEASE_OWNERS_LEVEL = 5
 """The first feature level at which a backup stores the owners of leases."""
@@ -125,10 +128,11 @@ def slices(encoded: Iterable[bytes], *, rows_max: int, bytes_max: int) -> Iterat
 
 
 def revision_after(held: int, now: int, bump: int = REVISION_BUMP_DEFAULT) -> int:
-    """Return the first revision of a Raft group that is restored from a backup.
+    """Return the first revision of a Raft group that is restored from a backup. The result is
+    always greater than `held`, the group's revision in the backup.
 
-    `held` is the group's revision in the backup, and `now` is the preferred new revision. Return
-    `now` if it is greater than `held`. Otherwise return `held` plus the safety margin `bump`.
+    `now` is a revision that the caller proposes. It is returned if it is greater than `held`.
+    Otherwise the result is ``held + bump``.
 
     >>> revision_after(7, 1000, 100), revision_after(1001, 1000, 100)
     (1000, 1101)

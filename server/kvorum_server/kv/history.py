@@ -1,9 +1,12 @@
-"""Reads at a past revision.
+"""Reads keys as they were at a past revision.
 
-Compacted rows may still exist, because each replica cleans up later and at its own pace. They are
-never returned: a read at or above the compacted revision finds a newer row of the same key first.
-They do affect the *number* of rows read, so no deterministic decision may depend on that number.
-For this reason, a txn can read only single keys at a past revision.
+Compacted versions of a key may still be in storage, because each replica deletes them later and at
+its own pace. They are never returned: reads below the compacted revision are rejected, and any
+other read finds a newer version of the key first.
+
+A range read still has to step over those versions, so the number of rows that it reads differs
+between replicas. A txn must have the same result on all replicas, so its limits cannot depend on
+that number. A txn may therefore read single keys at a past revision, but not ranges.
 """
 
 from collections.abc import Callable, Iterator
@@ -32,7 +35,10 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The cost of reading an old value from its event row (up to 64 KiB), counted in scanned rows."""
+"""The number of rows that a scan counts, toward its limit per step, for fetching one old value.
+
+The value is stored with other watch events in a row of up to 64 KiB, so the fetch is expensive.
+"""
 
 
 WALKED_MAX = 16
@@ -43,7 +49,11 @@ AFTER_REVISIONS = b"\xff"
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""Returns a key's version from the log entry being applied, given chunk, key and revision."""
+"""The type of a callback that finds a write of the current log entry that is not in storage yet.
+
+Its arguments are the index of the in-memory block of events that holds the write, the key and the
+revision. It returns the encoded value and metadata.
+"""
 
 
 class History:
@@ -220,9 +230,9 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Return the None placeholders that a scan yields when it skips `row`: one, plus one for each
-    full KiB in `row`.
+    """Return an iterator of None values that represent the work of skipping `row` in a scan.
 
-    The scan's caller counts the placeholders to limit how much data it reads at a time.
+    There is one None for the row and one more for each full KiB. The scan's caller counts them to
+    decide when to pause.
     """
     return repeat(None, 1 + len(row) // ROW_BYTES)

@@ -1,9 +1,14 @@
 """Stores large values apart from their keys, so that counting and listing keys does not read them.
 
-From feature level 5, a version with a large value is stored in the *large* table. The key's current
-row then holds only a *summary*: the version's revisions, number and lease. A summary is shorter
-than any complete version, so its length identifies it. A value that was written below level 5 stays
-in its current row until the key is written again.
+Normally a key's value and metadata are stored in one row of the table named *current*. From feature
+level 5 (the cluster-wide format version), a large value and its metadata are stored in a second
+table, named *large*. The row in the current table then holds only a *summary*: the key's create
+revision, mod revision, version counter and lease id.
+
+A summary is shorter than any row with complete metadata, so it is recognized by its length.
+
+A large value that was written below level 5 stays in the current table until its key is written
+again.
 """
 
 from collections.abc import Iterator
@@ -23,7 +28,11 @@ LARGE_VALUES_LEVEL = 5
 """The first feature level at which large values are stored apart from their keys."""
 
 LARGE_VERSION_BYTES = VERSION.size + 1024
-"""The smallest version that is stored apart. Replicas must agree on it, so it cannot change."""
+"""The size in bytes, including metadata, from which a value is stored in the table for large
+values.
+
+Replicas must agree on this threshold, so it cannot change.
+"""
 
 SUMMARY_BYTES = SUMMARY.size
 

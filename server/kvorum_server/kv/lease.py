@@ -1,9 +1,14 @@
 """Leases: keys that are deleted unless a client keeps renewing them.
 
-A lease lives for ``ttl_ms`` of log time after its grant and after each keep-alive. Expiry goes
-through the log. The leader calls ``due`` at every tick and proposes the result, and apply expires a
-lease only if its deadline is at or before the entry's stamp. A deposed or slow leader therefore
-cannot expire a lease that was renewed meanwhile, and apply never reads a node's clock.
+Leases are timed by the timestamps that the leader puts in Raft log entries. A lease's deadline is
+``ttl_ms`` after the entry that granted or last renewed it.
+
+Expiry goes through the log. At every tick, the leader gets the ids of the expired leases from
+``LeaseTable.due`` and proposes a command to expire them. A replica that applies this command
+expires a lease only if its deadline is at or before the timestamp of the command's entry.
+
+A deposed or slow leader therefore cannot expire a lease that was renewed meanwhile. Applying a
+command never reads a node's clock.
 """
 
 from collections.abc import Iterator
@@ -31,15 +36,19 @@ HEAP_POPS_MAX = 4096
 """The maximum number of deadline heap entries that one search for expired leases examines."""
 
 HEAP_SLACK = 64
-"""Number of stale heap entries that are tolerated regardless of the number of leases."""
+"""A margin, in entries, that keeps a small heap of lease deadlines from being rebuilt too often.
+
+The heap is rebuilt when it has more than ``2 * number of leases + HEAP_SLACK`` entries.
+"""
 
 DISTINCT_IDS_LEVEL = 5
 
 TIMESTAMP_INTERVAL_MS = 3000
-"""How often an idle group with leases appends an entry that records the time.
+"""How often an idle Raft group with leases appends a log entry that records the time.
 
-After all nodes restart, log time resumes at the last entry, so this bounds the extra time that a
-lease gains.
+After all nodes restart, the clock for leases resumes from the timestamp of the last entry. The time
+that had passed since that entry is not counted, so leases expire later. This interval limits that
+extra delay.
 """
 
 
@@ -125,11 +134,15 @@ class LeaseTable:
         self._keys_max = config.lease_keys_max
         self._due_max = config.range_keys_max
         self.stamp = 0
-        """Log time of the entry being applied, milliseconds."""
+        """The timestamp (ms) that the leader gave the Raft log entry being applied."""
         self.user = 0
         """Number of the user whose command is being applied; 0 = may access every lease."""
         self.user_leases_max = 0
-        """That user's lease limit, as recorded in the command; 0 = no limit."""
+        """The maximum number of leases for the user who sent the command being applied; 0 = no
+        limit.
+
+        The limit is copied from that command.
+        """
         self._next_identity = 0
         self._changed: set[int] = set()
         self._undo: dict[int, LeaseState | None] | None = None
@@ -185,7 +198,9 @@ class LeaseTable:
         self._changed.clear()
 
     def begin_transaction(self) -> None:
-        """Start recording changes for ``roll_back``, until ``end_transaction``."""
+        """Start saving undo information, so that ``roll_back`` can revert the following changes to
+        leases. Call ``end_transaction`` to keep the changes instead.
+        """
         assert self._undo is None, "a transaction is already open"
         self._undo = {}
 
@@ -257,24 +272,25 @@ class LeaseTable:
         return lease.ttl_ms
 
     def end(self, identity: int) -> None:
-        """Mark the lease with the id `identity` as expired or revoked. It is deleted together with
-        its last key.
+        """Mark the lease with the id `identity` as expired or revoked. It can then no longer be
+        renewed or get new keys.
 
-        Normally a lease and its keys are deleted in one revision. If it has more keys than one
-        command may delete, the lease stays in the *ending* state. It cannot be renewed or get new
-        keys, and the leader keeps proposing its expiry until all keys are deleted.
+        A lease without keys is deleted immediately. Otherwise the caller must delete the keys, and
+        the lease is deleted with the last one.
         """
         lease = self._leases[identity]
+        # Normally a lease and its keys are deleted in one revision, but a lease may have more keys
+        # than one command may delete. With its deadline in the past, the leader keeps proposing its
+        # expiry until all keys are deleted.
         deadline = min(lease.deadline, self.stamp)
         self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection if a key cannot be attached to the lease with the id `identity`. The
-        lease must exist, and must be neither expired nor revoked.
+        """Raise Rejection if a key cannot be attached to the lease with the id `identity`.
+        `present_lease` is the id of the lease that the key has now.
 
-        `present_lease` is the id of the key's current lease. If it differs from `identity`, the new
-        lease must also be below its key limit, and must not be one that the server created
-        automatically for a put with a TTL.
+        A lease that is missing, expired or revoked is always rejected. Unless the key already has
+        this lease, the lease is also rejected if it is full or was created for another key's TTL.
         """
         lease = self.find_own(identity)
         if lease is None:
@@ -365,7 +381,9 @@ class LeaseTable:
     # --- Internals ---
 
     def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
-        """Store `lease` under the id `identity`, or delete the lease if it is no longer needed."""
+        """Store `lease` under the id `identity`. Delete the lease instead if it has no keys left
+        and is expired, revoked, or was created for a single key's TTL.
+        """
         # An expired or revoked lease is stored only until all its keys are deleted. A private lease
         # serves the single key of a put with a TTL. Neither kind accepts new keys.
         is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)

@@ -1,21 +1,29 @@
-"""The order in which contending requests get their keys.
+"""The lock queue, which decides the order in which competing requests get access to keys.
 
-A request that meets a lock is rejected and retried by its client. Under sustained load every retry
-would meet a newer lock, so the leader keeps a first-in, first-out queue with two kinds of entries:
+A request that needs a locked key is rejected with LOCKED, and its client retries. Under sustained
+load, every retry could find a newer lock. The leader therefore keeps a first-in, first-out queue
+with two kinds of entries: reservations and waiters.
 
-* A *waiter* stands for a request that was rejected as LOCKED. It is identified by its footprint
-  (the keys that it reads and writes). The next reservation on those keys waits for it, and so do
-  new locks if it has met a lock.
-* A *reservation* is requested by a transaction that has failed several times, or by a backup. It is
-  identified by a ticket. It delays only later reservations until its client *activates* it; from
-  then on new locks and writes on its keys yield to it.
+A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
+transaction that has failed several times. It is identified by an id called a *ticket*. At first a
+reservation delays only later reservations. Its client then sends a request to *activate* it. From
+then on, new locks and writes on its keys must wait too.
 
-Waiters and reservations thus take turns, and clients that cannot reserve make progress too.
+A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
+the keys that the request reads and writes. The next reservation of those keys must wait for the
+waiter. If the request was blocked by an actual lock, and not just by another queue entry, new locks
+on those keys must wait too.
 
-The queue is advisory and exists only in memory. Losing it affects fairness and never correctness,
-because locks and validation alone decide what commits. Results of apply never depend on the queue:
-the leader records its decision in ``Submission.must_yield``. All times are log time in
-milliseconds. Below feature level 5 there are no reservations, and only readers are waiters.
+Waiters and reservations thus take turns, so clients that cannot make reservations also make
+progress.
+
+The queue is advisory and exists only in memory. Losing it affects fairness but never correctness,
+because only locks and validation decide what commits. Replicas never consult the queue to compute
+the result of a log entry. Instead, the leader sets ``Submission.must_yield`` on a command that must
+wait, before it appends the command to the log.
+
+All times are in milliseconds, on the clock that timestamps the Raft log entries. Below feature
+level 5 (the cluster-wide format version) there are no reservations, and only reads become waiters.
 """
 
 from collections.abc import Iterable
@@ -34,24 +42,40 @@ from kvorum_server.kv.locks import LockTable
 from kvorum_server.kv.rejection import Rejection
 
 WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
-"""Bounds of the time for which a waiter has priority after its latest attempt. Within them it is
-twice the longest interval between its attempts, which grows with the latency of its client."""
+"""The minimum and maximum time for which a blocked request keeps its position in the lock queue
+while its client does not retry.
+
+Between these bounds, the time is normally twice the longest interval between the client's retries.
+"""
 
 TURN_ATTEMPTS_MAX = 8
-"""How many attempts a queued request gets before the next reservation goes ahead of it."""
+"""How many times a request at the front of the lock queue may be retried without completing.
+
+After that it loses its position, so that it does not block the transactions behind it forever.
+"""
 
 WRITE_DELAY_MS_MAX = 2000
-"""How long plain writes yield to one reservation. A slow transaction must not make them miss the
-default timeout of five seconds."""
+"""The maximum time for which a transaction that has reserved keys can block non-transactional
+writes to them.
+
+A slow transaction must not make those writes exceed the default timeout of five seconds.
+"""
 
 ENTRIES_MAX = 2048
 KEY_BYTES_MAX = 4 * MIB
-"""Capacity of the queue. A request that finds it full competes without priority."""
+"""The maximum total size, in bytes, of the keys of all requests in the lock queue.
+
+A blocked request that does not fit is not queued. Its client can still retry it.
+"""
 
 PRUNE_INTERVAL_MS = 100
 
 Name = bytes | Footprint
-"""The key of a queue entry: a reservation's ticket, or the keys that a blocked request uses."""
+"""The identifier of a lock queue entry.
+
+For a transaction that has reserved keys in advance, it is the id of that reservation. For a blocked
+request, it is the set of keys that the request reads and writes.
+"""
 
 
 @dataclass(slots=True)
@@ -69,21 +93,36 @@ class QueueEntry:
     seen_at: int
     until: int = 0
     rank: int = 0
-    """Its order among waiters and active reservations; 0 if it delays no command."""
+    """This entry's priority in the lock queue. Entries with a lower rank get their keys first.
+
+    The value 0 means that the entry has no priority yet, so no command has to wait for it.
+    """
 
     # Waiters only.
     blocks_locks: bool = False
     has_yielded: bool = False
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The id of the transaction that this request last tried to prepare while it had priority."""
+    """The id of the last transaction that the queued request tried to prepare, or empty.
+
+    This queue entry is removed when that transaction commits.
+    """
 
     # Reservations only.
     first_rank: int = 0
-    """The next free rank when it became the first reservation. Lower ranks go before it."""
+    """The position in the lock queue that this reservation of keys received once no conflicting
+    reservation was ahead of it. It is 0 until then.
+
+    Requests that were queued before that moment get the keys first.
+    """
     activated_at: int = 0
     barrier: int | None = None
-    """The last log index when its turn started. Commands up to it may not have yielded."""
+    """The index of the last Raft log entry at the moment when this request reached the front of the
+    lock queue. None while the request is not at the front.
+
+    Log entries up to this index might still change the request's keys, so it waits until they are
+    applied.
+    """
     is_released: bool = False
 
     @property
@@ -97,10 +136,10 @@ class QueueEntry:
         """Postpone the expiry of this lock queue entry, so that it keeps its position until the
         client retries. `log_time` is the current time (ms).
 
-        The entry's lifetime grows to `intervals` times the delay between the client's last two
-        attempts. For example, 2 intervals of 400 ms give 800 ms. The lifetime never shrinks, and
-        stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
+        The entry then expires `intervals` retry intervals from now. For example, with 2 intervals
+        and a client that retries every 400 ms, it expires in 800 ms.
         """
+        # The lifetime never shrinks, and stays between WAIT_MS_MIN and WAIT_MS_MAX.
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
         )
@@ -136,7 +175,9 @@ class LockQueue:
         self._last_position = 0
         self._prune_at = 0
         self._lock_ms = 0
-        """How long recently committed transactions have held their locks."""
+        """A decaying maximum of the time (ms) for which committed transactions have held their
+        locks.
+        """
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -276,14 +317,12 @@ class LockQueue:
     def _may_proceed(
         self, entry: QueueEntry, activate: bool, log_time: int, applied: int, last_index: int
     ) -> bool:
-        """Return whether a transaction's wait in the lock queue is over. `entry` is its queue
-        entry.
+        """Return whether the transaction with the lock queue entry `entry` may stop waiting. This
+        requires that no conflicting request is ahead of it.
 
-        The transaction waits until no conflicting request is ahead of it. If `activate` is true, it
-        also waits until its keys are unlocked and earlier writes are applied.
-
-        Raise Rejection if `activate` is true and the keys are locked by a client that has probably
-        crashed.
+        `activate` means that the transaction now wants to block other writers and use its keys. The
+        keys must then also be unlocked, and earlier writes must have been applied. In that case,
+        raise Rejection if the keys are locked by a client that has probably crashed.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -308,9 +347,8 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the lock queue entry `own` is first in line among the transactions that
-        have reserved its keys. Expired reservations, and reservations that do not conflict with
-        `own`, are ignored.
+        """Return whether the reservation of keys `own` is first in line, which means that no older,
+        unexpired reservation conflicts with it. A reservation for a backup is always first.
         """
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
@@ -398,8 +436,11 @@ class LockQueue:
         )
 
     def _entry_of(self, submission: Submission, footprint: Footprint) -> QueueEntry | None:
-        """Return the lock queue entry of the command `submission`, or None if the command is not
-        queued. `footprint` holds the keys that the command reads and writes.
+        """Return the entry that the command `submission` has in the queue of requests that wait for
+        locked keys, or None.
+
+        The entry is looked up by transaction id, and then by `footprint`, the keys that the command
+        reads and writes.
         """
         step = submission.prepare if submission.HasField("prepare") else submission.decide
         reservation = self._entries.get(ticket_of(step.transaction.number))
@@ -494,10 +535,10 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether newer transactions must wait for `command` while it is in the lock queue,
-    instead of locking its keys first.
+    """Return whether `command`, after a lock has blocked it, may be queued so that newer
+    transactions cannot lock its keys before it is retried.
 
-    `level` is the cluster's format version.
+    `level` is the cluster's feature level. Older levels do not support queueing writes.
     """
     if command.WhichOneof("command") in PLAIN_WRITES:
         return level >= RESERVATION_LEVEL

@@ -12,7 +12,11 @@ from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.rejection import Rejection
 
 NOW = 1 << 64
-"""A time later than any log time. A read at this time conflicts with all exclusive locks."""
+"""A timestamp that is later than any real one.
+
+A read ignores the write locks that were acquired after it started. Pass this value as the start
+time to ignore none.
+"""
 
 TO_THE_END = b"\x00"
 """The range end that means the end of the key space."""
@@ -42,7 +46,9 @@ class LockTable:
         self.held: dict[bytes, TransactionPart] = {}
         """The keys and ranges that each transaction has locked. Empty if there are no locks."""
         self._since: dict[bytes, int] = {}
-        """The log time at which each transaction prepared, oldest first."""
+        """Maps a transaction id to the timestamp (ms) of the Raft log entry that acquired its
+        locks. The oldest transaction is first.
+        """
         self._writers: dict[bytes, bytes] = {}
         self._readers: dict[bytes, set[bytes]] = {}
         self._scans: list[tuple[bytes, bytes, bytes]] = []

@@ -219,8 +219,8 @@ class KvMachine:
         return self._admission.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the indexes of the commands in `submissions` that must be delayed. A command is
-        delayed if an earlier request in the lock queue needs the same keys.
+        """Return the indexes of the new commands in `submissions` that must not run yet, because an
+        older request is waiting for the same keys and has priority.
         """
         queue = self._transactions.queue
         if not queue:

@@ -129,12 +129,18 @@ class Versions:
         """The events of the latest log entries, buffered for watches. None if there are no watches.
         """
         self.replaced: dict[tuple[bytes, int], bytes] = {}
-        """Recently superseded versions, by escaped key and superseding revision."""
+        """The values that were recently overwritten or deleted, kept for watches.
+
+        It maps (key in its storage encoding, revision of the change) to the old value and its
+        metadata.
+        """
 
     # --- Entries and transactions ---
 
     def begin_entry(self, stamp: int, level: int) -> None:
-        """Prepare for the writes of a log entry, given its timestamp (ms) and feature level."""
+        """Record the timestamp `stamp` (ms) and the format version `level` of the Raft log entry
+        that is about to be applied. Call this before making the entry's writes.
+        """
         assert not self._changed, "the previous entry has uncommitted writes"
         self._stamp = stamp
         self._level = level

@@ -37,10 +37,13 @@ DELETE_STEP_LEVEL = 5
 """The first feature level at which ``DELETE_STEP_BYTES`` applies."""
 
 DELETE_STEP_BYTES = 8 * MIB
-"""A range deletion outside a txn stops after values of this total size, unless it is atomic.
+"""The total size of values, in bytes, after which one range deletion command stops deleting.
 
-Deleting a key reads its value and may copy it into the history. Replicas must agree on this limit,
-so it cannot change.
+The result names the first remaining key, so that the client can continue from there. The limit does
+not apply inside a txn or to an atomic deletion.
+
+The limit exists because deleting a key reads its value and may copy it into the history. Replicas
+must agree on the limit, so it cannot change.
 """
 
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -132,13 +135,14 @@ class Operations:
     def delete_range(
         self, delete: DeleteRange, result: Result, budget: Budget, bytes_max: int = 0
     ) -> None:
-        """Delete the keys of a range in key order, and stop early if a limit is reached.
+        """Delete the keys in the range of the request `delete`, in key order. Stop early if a limit
+        is reached.
 
         `budget` limits the number of keys and the response size. `bytes_max` limits the total size
         of the deleted values; 0 means no limit.
 
-        If the flag ``delete.atomic`` is set and the range exceeds `budget`, delete nothing and
-        raise a RANGE_TOO_LARGE error.
+        If the request is atomic and the range exceeds `budget`, delete nothing and raise a
+        RANGE_TOO_LARGE error.
         """
         versions, answer = self._versions, result.delete_range
         if self._locks.held:

@@ -71,7 +71,12 @@ class Queries:
         self._config = config
         self._tokens = tokens
         self._keys: int | None = None
-        """The cached key count, minus ``Versions.added``. None until all keys are first counted."""
+        """The number of keys that the group had when this replica was loaded. None until a query
+        first counts all keys.
+
+        Adding ``Versions.added``, the net number of keys created since then, gives the current
+        count.
+        """
 
     def answer(self, query: Query, log_time: int) -> Result | RunningScan:
         """Run `query` at `log_time`, the time on the Raft group's clock in milliseconds. Return its
@@ -110,8 +115,8 @@ class Queries:
         """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
         Reads at a past revision are never blocked.
 
-        `arm` is the kind of query, such as "get". `log_time` is the current time on the Raft
-        group's clock (ms).
+        `arm` is the kind of query, such as "get". `log_time` is the current time (ms), which is
+        included in the error for the client's retry.
         """
         try:
             if arm == "get" and not query.get.revision:
@@ -128,13 +133,12 @@ class Queries:
             raise
 
     def _check_old_locks(self, arm: str | None, query: Query) -> None:
-        """Raise a LOCKED error if `query`, a read that accepts stale data, covers a key that has
-        been locked for writing since the time ``query.asked_at`` or earlier. `arm` is the kind of
-        query, such as "get".
-
-        Newer locks are ignored, because the read only has to include the writes committed by that
-        time.
+        """Raise a LOCKED error if the stale read `query` covers a key with a write lock that is
+        older than the staleness that the query allows. `arm` is the kind of query, such as "get".
         """
+        # `query.asked_at` is the current time minus the allowed staleness, so the result must
+        # include all writes committed by then. A transaction that already held its locks then may
+        # have committed in another partition. A transaction with newer locks cannot have.
         if arm == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)
         elif arm == "range" and not query.range.revision:
@@ -211,11 +215,11 @@ class Queries:
         return scan.advance() or scan
 
     def _remember_count(self) -> Callable[[Result], None]:
-        """Return a callback that takes the result of a scan that counted all keys of the group, and
-        caches that count.
-
-        Later counts add the net number of new keys to the cached value instead of scanning.
+        """Return a callback that caches the group's total number of keys, so that later counts need
+        no scan. Pass the callback the result of a query that counted all keys.
         """
+        # Later counts add the net number of new keys to the cached value. Read that number now,
+        # because keys may change while the scan runs.
         added = self._versions.added
 
         def remember(result: Result) -> None:

@@ -1,18 +1,23 @@
 """Expected errors of commands and queries.
 
-A rejection is an ordinary result: it depends only on replicated state, is stored in the session and
-is sent to the client. Inside the state machine it is an exception, so that a txn can abort in any
-operation; ``machine`` converts it to a Result. Any other exception is a bug and stops the node.
+A rejection is an ordinary result: it depends only on replicated state, is stored in the client's
+session and is sent to the client. Inside the state machine it is an exception, so that a txn can
+abort in any operation. The module ``machine`` converts it to a Result. Any other exception is a bug
+and stops the node.
 
-The message of a rejected command is stored and hashed, so it must be identical on replicas that run
-different releases. Rewording it therefore requires a new feature level; see ``legacy_message``.
+Replicas compare hashes of their stored data, which includes the messages of rejected commands. A
+message must therefore be identical on replicas that run different releases. New wording may be used
+only from a new *feature level*, the cluster-wide format version that an operator raises after
+upgrading all nodes. See ``legacy_message`` in :class:`Rejection`.
 """
 
 from kvorum_proto.command_pb2 import Error, ErrorCode, Result
 from kvorum_proto.wire.tokens import TokenRange
 
 REWORDED_LEVEL = 5
-"""The first feature level at which a rejected command does not store its ``legacy_message``."""
+"""The first feature level (cluster-wide format version) at which rejected commands use the current
+wording of their error messages. Lower levels use the wording of kvorum 0.2.
+"""
 
 
 class Rejection(Exception):
@@ -60,5 +65,5 @@ def check_token(key: bytes, tokens: TokenRange) -> None:
 
 
 def encoded_error(code: ErrorCode, message: str) -> bytes:
-    """Return an encoded error Result, for constant errors that are encoded once."""
+    """Return a serialized ``Result`` message that holds an error with `code` and `message`."""
     return Rejection(code, message).result().SerializeToString()

@@ -26,7 +26,10 @@ COMMANDS = frozenset({"put", "delete", "delete_range", "increment", "txn"})
 """The commands that may have a request id."""
 
 EXPIRY_ROWS = 1024
-"""Maximum expired rows that one entry deletes. An entry cannot add more than this."""
+"""The maximum number of expired request ids that are deleted when one Raft log entry is applied.
+
+This is enough to keep up, because one log entry cannot add more request ids than this.
+"""
 
 REUSED = encoded_error(
     ErrorCode.REQUEST_ID_REUSED,
@@ -120,7 +123,9 @@ class RequestIds:
         self._retention_ms = config.request_id_retention_ms
         self._bytes_max = config.request_ids_bytes_max
         self._first = self._row_key(0, b"")
-        """A lower bound for the keys of stored requests, so that scans skip deleted rows."""
+        """The storage key at which the next search for expired request ids starts. All request ids
+        before it have already been deleted.
+        """
         self._period = 0
         row = overlay.get(self._prefix)
         self._bytes: int = 0 if row is None else REQUEST_BYTES.unpack(row)[0]

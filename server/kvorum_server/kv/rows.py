@@ -1,6 +1,7 @@
-"""The stored row formats of a partition.
+"""The formats in which a partition's data is stored in the storage engine.
 
-::
+The data is divided into tables of *rows*, which are key-value pairs. Each line below shows a table,
+the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an optional one::
 
     current   escaped key             -> version | summary
     large     escaped key             -> version
@@ -11,25 +12,44 @@
     lease_key lease, escaped key      -> ""
     prepared  transaction             -> stamp, Prepare
     phase     transaction             -> Phase
-    request   period, request id      -> digest, result        request "" -> bytes of all others
+    request   period, request id      -> digest, result
+    request   ""                      -> total size in bytes of the other request rows
     decided   not_after, transaction  -> outcome, stamp, primary, groups that have not finished
-    meta      ""                      -> MetaRow        meta "cleared" -> the cleanup cursor
+    meta      ""                      -> MetaRow
+    meta      "cleared"               -> cleanup cursor
 
-A *version* is a header followed by the value. The header holds the create and mod revisions, the
-version number, the lease, and the chunk and offset of the event. A current row and its event
-contain the same bytes, encoded once. A delete creates an event with version number 0 and no value.
-A *summary* is the start of a header; it refers to a version in the large table (see
-``large_values``).
+Terms in this list:
 
-A value is stored at most twice: as the current version and in its entry's event row. When it is
-superseded, a *history* row is written with a pointer into that event row and the superseding
-revision. An entry's events are keyed by its last revision, so the event row is the first one at or
-after the version's revision; chunk and offset then locate the bytes. Before compaction deletes an
-event row that a readable version needs, it copies the version *inline* into the history row (see
-``compaction``).
+* An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
+* An *entry* is a Raft log entry, and a *stamp* is its timestamp in milliseconds.
+* An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
+  value that the change replaced.
+* A *version* is a header followed by a key's value. The header holds the create and mod revisions,
+  the version counter, the lease id, and the chunk and offset of the event that wrote the value.
+* A *summary* is the start of such a header. It refers to a version in the large table (see
+  ``large_values``).
+* An *owner* is the id of the user that created a session or lease. It is absent if there was no
+  authenticated user.
+* A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
+  a single put with a TTL.
+* A *period* is a stamp divided by ``request_id_retention_ms``.
+* *not_after* is a transaction's commit deadline, and its *primary* is the Raft group that decides
+  its outcome.
+* The *cleanup cursor* records how far compacted history has been deleted.
 
-An *owner* is the number of the user that created a session or lease. It is absent if there was no
-authenticated user.
+The events of one entry are packed into one or more rows, called *chunks*. A current row and its
+event contain the same version, encoded once. A delete creates an event with version counter 0 and
+no value.
+
+A value is stored at most twice: as the current version and in its event. When the value is
+replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and
+the revision that replaced the value.
+
+Event rows are keyed by the last revision of their entry. To follow a pointer, find the first event
+row at or after the value's revision, which identifies the entry. Then use the chunk and offset.
+
+Compaction may need to delete an event whose value is still readable. It first replaces the pointer
+with an *inline* copy of the version (see ``compaction``).
 
 Integers are big-endian so that they sort correctly. A golden file tests these formats.
 """
@@ -38,68 +58,114 @@ import enum
 import struct
 
 CHUNK_BYTES = 64 * 1024
-"""Maximum size of an event row. A larger event gets its own row."""
+"""The size limit, in bytes, for packing several watch events into one storage row.
+
+An event that exceeds the limit by itself is stored alone in a larger row.
+"""
 
 VERSION = struct.Struct(">qqqqHI")
-"""The header of a stored value: create and mod revision, version, lease, event chunk and offset."""
+"""The layout of the header that precedes each stored value.
+
+The fields are the key's create revision, mod revision, version counter and lease id. Two more
+fields locate the watch event that wrote the value: its row number among the event rows of its log
+entry, and its byte offset in that row.
+"""
 
 SUMMARY = struct.Struct(">qqqq")
-"""The first fields of ``VERSION``: create revision, mod revision, version number and lease."""
+"""The layout of a key's metadata when its value is large and stored separately: create revision,
+mod revision, version counter and lease id.
+
+These are also the first fields of the header of every stored value.
+"""
 
 EVENT = struct.Struct(">qII")
-"""The header of an event: replaced revision (0 = none), key length and version length."""
+"""The layout of the header of a stored watch event.
+
+The fields are the revision of the key's previous value (0 if none), the length of the key, and the
+length of the new value including its metadata.
+"""
 
 EVENT_ROW = struct.Struct(">Q")
-"""The header of an event row: the log time of its entry, in milliseconds."""
+"""The layout of the header of a storage row that holds watch events.
+
+Its only field is the timestamp (ms) of the Raft log entry that produced the events.
+"""
 
 EVENT_KEY = struct.Struct(">qH")
-"""The key of an event row: the last revision that its log entry wrote, and the chunk number."""
+"""The layout of the key of a storage row that holds watch events.
+
+The events of one Raft log entry may fill several rows. The fields are the last revision that the
+entry wrote, and the row's number among those rows.
+"""
 
 REVISION = struct.Struct(">q")
 
 POINTER = struct.Struct(">BqHI")
-"""A history row that points to an event: kind, superseding revision, event chunk and offset."""
+"""The layout of a reference from a key's history to an old value, which is stored in the watch
+event that wrote it.
+
+The fields are the tag ``HistoryKind.POINTER``, the revision that replaced the value, and the row
+number and byte offset of the event.
+"""
 
 SESSION_KEY = struct.Struct(">QQ")
 """The key of a session row: the session id and the index of the log entry that wrote it."""
 
 SESSION_ROW = struct.Struct(">QQI")
-"""The header of a session row: log time, lowest unacknowledged sequence, number of results."""
+"""The layout of the header of a storage row that holds results of a client session's commands.
+
+The fields are the timestamp (ms) of the Raft log entry that wrote the row, the lowest sequence
+number that the client has not acknowledged, and the number of results.
+"""
 
 SESSION_RESULT = struct.Struct(">QI")
 """The header of a result in a session row: its sequence number and length."""
 
 LEASE_ID = struct.Struct(">Q")
-"""The id of a lease, in the keys of both its tables."""
+"""The layout of a lease id within a storage key."""
 
 LEASE_ROW = struct.Struct(">qq??")
-"""A lease row: TTL and deadline (ms), whether it is being deleted, whether it serves one key."""
+"""The layout of a stored lease.
+
+The fields are the TTL (ms), the deadline (ms), whether the lease has expired or was revoked, and
+whether the server created it for a single put with a TTL.
+"""
 
 OWNER = struct.Struct(">Q")
 """The optional suffix of a session or lease row: the number of the user that owns it."""
 
 PREPARED_ROW = struct.Struct(">Q")
-"""The header of a prepared transaction's row: the log time at which it took its locks.
+"""The layout of the header of a stored prepared transaction. Its only field is the timestamp (ms)
+of the Raft log entry that acquired the transaction's locks.
 
-The Prepare message follows, with its increments resolved to puts.
+The ``Prepare`` message follows. Each increment in it is replaced by a put of the resulting value.
 """
 
 DECIDED_KEY = struct.Struct(">Q16s")
-"""The key of a transaction outcome: deadline (log time, ms) and id, so the oldest sorts first."""
+"""The layout of the storage key of a transaction's outcome: commit deadline (ms), then transaction
+id. The earliest deadline therefore sorts first.
+"""
 
 DECIDED_ROW = struct.Struct(">BQI")
-"""The header of a transaction outcome: outcome, log time of the decision, deciding group.
+"""The layout of the header of a stored transaction outcome.
 
-A PARTICIPANT follows for each group that has not finished.
+The fields are the outcome (commit or abort), the time of the decision (ms), and the id of the Raft
+group that decides the transaction. After the header come the ids of the groups that have not yet
+confirmed the outcome, each packed with ``PARTICIPANT``.
 """
 
 PARTICIPANT = struct.Struct(">I")
 
 REQUEST_PERIOD = struct.Struct(">Q")
-"""The key prefix of a stored request id: log time divided by ``request_id_retention_ms``."""
+"""The layout of the time period that starts the storage key of a request id.
+
+The period is the timestamp of the request's Raft log entry, divided by ``request_id_retention_ms``.
+"""
 
 REQUEST_BYTES = struct.Struct(">Q")
-"""The total size of the stored requests."""
+"""The layout of a stored counter: the total size in bytes of the request ids and results that are
+kept to deduplicate retries.
+"""
 
 REVISION_MAX = 2**63 - 1
 
@@ -141,8 +207,10 @@ def mod_revision(version: bytes) -> int:
 
 
 def events(row: bytes) -> "list[tuple[int, bytes, bytes]]":
-    """Return the watch events in the stored value `row` in order, each as (previous revision, key,
-    encoded key version).
+    """Decode `row`, a storage row that holds watch events of one Raft log entry. Return the events
+    in order.
+
+    Each event is (revision of the key's previous value or 0, key, encoded new value with metadata).
     """
     found = []
     offset = EVENT_ROW.size

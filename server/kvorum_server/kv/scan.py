@@ -18,7 +18,12 @@ from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
 
 Rows = Iterator[tuple[bytes, bytes] | None]
-"""(escaped key, version) pairs in scan order. None marks a row that produced no result."""
+"""The iterator of a range scan. It yields (key in its storage encoding, encoded value and metadata)
+pairs in scan order.
+
+It yields None instead of a pair when it skips data, such as an old value, so that the caller can
+pause a long scan.
+"""
 
 
 def range_rows(view: RowSource, history: History, query: Range) -> Rows:
@@ -60,9 +65,10 @@ class Budget:
         return True
 
     def spent(self, config: Config) -> int:
-        """Return how much of this budget has been used: the number of keys processed plus the
-        number of items returned. `config` must be the configuration that the budget was created
-        with.
+        """Return the amount of work that a command or query has done so far. Each key that it
+        processed counts as 1, and so does each item in its response.
+
+        `config` must be the configuration that this object was created with.
         """
         keys = config.range_keys_max - self.keys_left
         return keys + config.scan_page_keys_max - self.items_left

@@ -91,17 +91,25 @@ class Session:
     def __init__(self, identity: int, owner: int) -> None:
         self.identity = identity
         self.owner = owner
-        """Number of the user that opened the session. 0 = no owner; the first user owns it."""
+        """The id of the user that owns the session, or 0 if the session has no owner.
+
+        A session without an owner becomes the property of the next authenticated user who uses it.
+        """
         self.last_index = 0
         self.last_stamp = 0
         self.acknowledged_below = 1
         self.results: dict[int, bytes] = {}
         self.result_bytes = 0
         self.rows: deque[tuple[int, int]] = deque()
-        """The session's stored rows as (entry index, largest sequence number or 0), oldest first.
+        """The storage rows that hold this session's results, oldest first.
+
+        Each item is (index of the Raft log entry that wrote the row, highest sequence number in the
+        row). The sequence number is 0 if the row holds no results.
         """
         self.fresh: list[int] = []
-        """The sequences that got a result in the entry being applied."""
+        """The sequence numbers of this session's commands that got a result in the Raft log entry
+        being applied.
+        """
 
     def acknowledge(self, below: int) -> None:
         """Drop the cached results that the client has acknowledged: those of the commands with

@@ -40,16 +40,16 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks an attempt to find out whether a three-phase transaction has committed, after one
-    participant reported that it has no record of the transaction.
+    """Tracks the queries that find out whether a three-phase transaction has committed.
 
-    ``group`` is the Raft group that sent this report. The remaining participants are queried, and
-    the transaction is aborted if none of them reports a commit.
+    The queries start when `group`, one of the transaction's Raft groups, reports that it has no
+    record of the transaction. That group may have deleted its record after either a commit or an
+    abort. The transaction is aborted if no other group reports a commit.
     """
 
     group: GroupId
     pending: set[GroupId]
-    """The participants that have not yet ruled out a commit."""
+    """The Raft groups that have not yet replied that they know of no commit of the transaction."""
 
     def conclusion(self, phase: Phase) -> Submission | None:
         """Return a command that aborts the transaction, if all queried Raft groups have replied
@@ -78,7 +78,11 @@ class Phases:
         self._prefix = table_prefix(space, Table.PHASE)
         self._phases = self._load()
         self._in_doubt: dict[bytes, InDoubt] = {}
-        """Leader only: pre-committed transactions that another participant does not know."""
+        """The transactions whose outcome the leader is querying, by transaction id.
+
+        A transaction is added if this group has pre-committed it but another group has no record of
+        it.
+        """
 
     def __contains__(self, number: bytes) -> bool:
         return number in self._phases

@@ -1,9 +1,16 @@
-"""One group's role in cross-partition transactions: its locks and the outcomes it decided.
+"""One Raft group's part in cross-partition transactions: its locks and the outcomes it decided.
 
-All groups except the *primary* ``prepare``: they validate and lock the reads and store the writes
-as *intents*. The primary then decides in one entry, which **is the commit point**, and the others
-``finish``. All of these commands except ``prepare`` are idempotent. See ``docs/develop/design.md``
-for the reasoning.
+One group of each transaction, the *primary*, decides whether it commits. Two-phase commit uses
+three commands:
+
+1. ``Prepare`` goes to every group except the primary. The group validates the transaction's reads
+   and locks its keys. It stores the writes without applying them; these are called *intents*.
+2. ``Decide`` goes to the primary, which commits or aborts the transaction in a single Raft log
+   entry. That entry **is the commit point**.
+3. ``Finish`` goes to the other groups, which apply or discard their intents and release the locks.
+
+``Decide`` and ``Finish`` are idempotent, but ``Prepare`` is not. See ``docs/develop/design.md`` for
+the reasoning.
 """
 
 from collections.abc import Container, Iterator
@@ -105,9 +112,11 @@ class Transactions:
         self.must_yield = False
         """Whether the command being applied must give way to an earlier blocked request."""
         self.stamp = 0
-        """Log time of the entry being applied, milliseconds."""
+        """The timestamp (ms) that the leader gave the Raft log entry being applied."""
         self.level = 0
-        """Feature level of the entry being applied."""
+        """The cluster-wide format version (feature level) that is recorded in the Raft log entry
+        being applied.
+        """
         self._phases = Phases(group=group, space=space, overlay=overlay, config=config)
         self._prepared: dict[bytes, Prepared] = {}
         """The unfinished transactions, oldest first."""
@@ -187,12 +196,14 @@ class Transactions:
         result.done.SetInParent()
 
     def _make_intents(self, part: TransactionPart, budget: Budget) -> list[Operation]:
-        """Check that a transaction can commit in this Raft group, and return its writes as puts and
-        deletes that cannot fail. `part` holds the transaction's reads and writes in this group.
+        """Check that a transaction can commit in this Raft group, and return the writes to apply
+        when it does. `part` holds the transaction's reads and writes in this group. Increments are
+        converted to puts of their results.
 
-        Raise Rejection if it cannot commit now. For example, a key may have changed since the
-        transaction read it, or an earlier request may have priority on the same keys.
+        Raise Rejection if the transaction cannot commit now, for example because a key has changed
+        since the transaction read it.
         """
+        # The leader sets `must_yield` if an older request is waiting for the same keys.
         if self.must_yield:
             raise yielded()
         intents = self.intents.make(part, budget)
@@ -267,10 +278,10 @@ class Transactions:
             self._conclude(confirm.transaction, committed=True)
 
     def drop(self, drop: Drop, result: Result, _: Budget) -> None:
-        """Handle a request to abort a three-phase transaction in this Raft group.
+        """Abort a three-phase transaction in this Raft group, as requested by the command `drop`.
 
-        If this group has already pre-committed the transaction, the request is ignored unless it
-        reports that another group has aborted.
+        If this group has completed phase two (pre-commit), it aborts only if `drop` reports that
+        another group has already aborted.
         """
         result.done.SetInParent()
         number = drop.transaction.number
@@ -399,13 +410,13 @@ class Transactions:
         result.recover.outcome = outcome
 
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
-        """Determine the outcome of a transaction for which no commit or abort is stored. Return
-        PENDING until the transaction's deadline, and ABORTED afterwards.
+        """Determine the outcome of a transaction for which no commit or abort is stored.
 
-        Return FORGOTTEN if the deadline passed more than ``transaction_outcome_retention_ms`` ago,
-        because the record of a commit may have been deleted by then.
-
-        If the deadline is too far in the future to be valid, store an abort and return ABORTED.
+        * If its deadline is more than ``transaction_ms_max`` from now, the deadline is invalid.
+          Store an abort and return ABORTED.
+        * Otherwise return PENDING until the deadline, and ABORTED after it.
+        * Return FORGOTTEN once the deadline is more than ``transaction_outcome_retention_ms`` in
+          the past, because the record of a commit may have been deleted by then.
         """
         if self._deadline_is_too_far(identity):
             # The deadline becomes valid as time passes. The stored abort prevents a commit then.

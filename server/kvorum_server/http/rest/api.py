@@ -74,7 +74,11 @@ class RestApi:
             },
             WATCH_PATH: {"GET": Operation(ranges.watch, watch_parameters)},
         }
-        """The operations by HTTP method, for each path as it is named in ``REQUIREMENTS``."""
+        """The request handlers, by URL path and then by HTTP method.
+
+        Each path must also be a key of ``call_guard.REQUIREMENTS``, the table of required
+        permissions.
+        """
 
     def routes(self) -> list[web.RouteDef]:
         """Return the routes of the API and of its OpenAPI description."""

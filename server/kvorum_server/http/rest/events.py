@@ -73,7 +73,10 @@ class EventOutput:
         self._exchange = exchange
         self._group_of = group_of
         self._sent: dict[int, tuple[int, int]] = {}
-        """The positions in the last event ID."""
+        """The progress of the watch, as last sent to the client in the ``id`` field of an event.
+
+        It maps each partition to (revision, number of events of that revision already sent).
+        """
 
     def can_send(self, size: int) -> bool:
         """Return whether the client has read enough for more events to be sent."""

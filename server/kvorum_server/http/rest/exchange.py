@@ -14,7 +14,10 @@ from kvorum_server.http.api_calls import PART_BYTES, TRANSFER_SECONDS, HttpExcha
 from kvorum_server.http.rest.errors import HEADERS, RestError
 
 EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
-"""The second header stops nginx from delaying the events."""
+"""The HTTP headers of a response that streams server-sent events.
+
+``X-Accel-Buffering`` stops an nginx proxy from buffering the events.
+"""
 
 
 def item_document(item: Item | wire.Item, *, has_value: bool = True) -> dict[str, object]:

@@ -50,7 +50,10 @@ class Ranges:
         self._page_slots = defaultdict[tuple[int, ...], asyncio.Semaphore](
             partial(asyncio.Semaphore, PAGES_PER_NODE)
         )
-        """Limits the pages that are read concurrently from each set of partitions."""
+        """Semaphores that limit how many pages of keys are read concurrently.
+
+        The dictionary key is the tuple of the partitions that a request reads from.
+        """
 
     async def list_keys(self, call: RestCall) -> web.StreamResponse:
         """Respond with one page of the keys that have a prefix, and the URL of the next page."""
