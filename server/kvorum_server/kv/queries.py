@@ -111,18 +111,18 @@ class Queries:
                     "the query is empty, or has a type that data partitions do not support",
                 )
 
-    def _check_locks(self, arm: str | None, query: Query, log_time: int) -> None:
+    def _check_locks(self, kind: str | None, query: Query, log_time: int) -> None:
         """Raise a LOCKED error if `query` reads a key that a transaction has locked for writing.
         Reads at a past revision are never blocked.
 
-        `arm` is the kind of query, such as "get". `log_time` is the current time (ms), which is
+        `kind` is the type of query, such as "get". `log_time` is the current time (ms), which is
         included in the error for the client's retry.
         """
         try:
-            if arm == "get" and not query.get.revision:
+            if kind == "get" and not query.get.revision:
                 # A retry ignores the locks acquired after its first attempt.
                 self._locks.check_read(query.get.key, query.asked_at or NOW)
-            elif arm == "range" and not query.range.revision:
+            elif kind == "range" and not query.range.revision:
                 # Check the whole range, not only the first page, because later pages are read at
                 # the same revision. A blocked retry is queued ahead of new writers.
                 self._check_range(query, log_time)
@@ -132,16 +132,16 @@ class Queries:
             rejection.error.log_time = log_time
             raise
 
-    def _check_old_locks(self, arm: str | None, query: Query) -> None:
+    def _check_old_locks(self, kind: str | None, query: Query) -> None:
         """Raise a LOCKED error if the stale read `query` covers a key with a write lock that is
-        older than the staleness that the query allows. `arm` is the kind of query, such as "get".
+        older than the staleness that the query allows. `kind` is the type of query, such as "get".
         """
         # `query.asked_at` is the current time minus the allowed staleness, so the result must
         # include all writes committed by then. A transaction that already held its locks then may
         # have committed in another partition. A transaction with newer locks cannot have.
-        if arm == "get" and not query.get.revision:
+        if kind == "get" and not query.get.revision:
             self._locks.check_read(query.get.key, query.asked_at)
-        elif arm == "range" and not query.range.revision:
+        elif kind == "range" and not query.range.revision:
             start, range_end = query.range.key, query.range.range_end
             if (
                 not self._locks.may_read_range(start, range_end)
