@@ -139,6 +139,8 @@ class Gateway:
         """Yield a temporary ``AsyncClient`` that watches keys on behalf of the remote user
         `caller`, with that user's permissions. The client is closed when the ``async with`` block
         ends.
+
+        For all requests other than watches, use :meth:`client`.
         """
         # The shared client of `client()` is not used here. Its watches are the fallback for an
         # unusable local replica, so it never opens a watch stream to this node.
