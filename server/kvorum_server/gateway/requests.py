@@ -165,7 +165,7 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
             keys.append(getattr(operation, kind).key)
     if not all(map(checked_key, keys)):
         raise InvalidRequest(
-            "a key of the txn is empty; the smallest valid key is the single byte 0x01"
+            "a key of the txn is empty; give every compare and operation a non-empty key"
         )
 
 

@@ -397,7 +397,8 @@ def _at_most(limit: int, option: str, found: int, what: str) -> None:
     if found > limit:
         raise Rejection(
             ErrorCode.LIMIT_EXCEEDED,
-            f"the request is too large: {found} {what} exceed {option} ({limit})",
+            f"the request is too large: it has {found} {what}, but the server's configuration "
+            f"allows at most {option} ({limit})",
         )
 
 

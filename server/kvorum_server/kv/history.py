@@ -203,8 +203,8 @@ class History:
             if other is None:
                 raise DamagedRows(
                     self.space,
-                    f"the value that a key had at revision {revision} is missing from storage "
-                    f"(expected in row {chunk} of the events up to revision {last_revision})",
+                    f"the value that the key {unescape(escaped)!r} had at revision {revision} is "
+                    "missing from storage",
                 )
             events = other
         _, key_bytes, version_bytes = EVENT.unpack_from(events, offset)

@@ -155,8 +155,8 @@ def test_operations_of_all_nested_txns_are_limited_in_total() -> None:
     admission = Admission(Config())
     assert admission.admit(txn(*siblings)) is None
     assert admission.admit(txn(*siblings, read)).message == (
-        "the request is too large: 1025 operations and compares in all nested txns exceed 8 times "
-        "transaction_operations_max (1024)"
+        "the request is too large: it has 1025 operations and compares in all nested txns, but the "
+        "server's configuration allows at most 8 times transaction_operations_max (1024)"
     )
 
 
