@@ -47,12 +47,15 @@ class GroupWatch:
     position: Position
     """Where a paused watch resumes. While it is active, its ``WatchGroup`` has the position."""
     began_at: Position = (0, 0)
-    """Log position at creation, for a watch without a start revision. The client learns it from a
-    progress notification.
+    """The end of the event history when this watch was created, as (revision, index within the
+    revision). It is (0, 0) if the client gave a start revision.
     """
     watch_group: "WatchGroup | None" = None
     includes_compacted: bool = False
-    """Whether the watch accepts events of the compacted revision, which lack previous versions."""
+    """Whether the watch may start at revision N after the history was compacted at revision N.
+
+    Compaction keeps the events of that revision, but not the previous values of their keys.
+    """
 
     def oldest_revision(self, changes: Changes) -> int:
         """Return the oldest revision at which this watch may start or resume, given what compaction
@@ -105,8 +108,8 @@ class WatchGroup:
         self._queued: list[Subscribers] = []
 
     def add(self, watch: GroupWatch) -> None:
-        """Add `watch` to this set of watches. It must be at the same position in the event history
-        as the set.
+        """Add `watch` to this set of watches, which all need the same event next. The caller must
+        ensure that `watch` needs that event next too.
         """
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
@@ -118,8 +121,8 @@ class WatchGroup:
         self.count += 1
 
     def remove(self, watch: GroupWatch) -> None:
-        """Remove `watch` from this set of watches. Update ``watch.position`` to the first event
-        that the set has not processed, so that the watch can resume from there.
+        """Remove `watch` from this set of watches, and save its progress in ``watch.position`` so
+        that it can resume later.
         """
         subscribers = self._subscribers[watch.watch_filter]
         del subscribers.watches[watch]
@@ -199,7 +202,9 @@ class GroupWatches:
         self.members: dict[GroupWatch, None] = {}
         self._watch_groups: dict[Position, WatchGroup] = {}
         self._positions: list[Position] = []
-        """The positions of the watch groups, in ascending order."""
+        """The keys of ``_watch_groups`` in ascending order. Each is the (revision, index within the
+        revision) of an event that some active watches need next.
+        """
         self._queued: list[tuple[GroupWatch, bytes]] = []
 
     # --- Adding and removing watches ---
@@ -291,12 +296,12 @@ class GroupWatches:
         return effort
 
     def _run(self, watch_group: WatchGroup, changes: Changes, effort: int, reserve: int) -> int:
-        """Queue the events from the history `changes` that the watches in `watch_group` have not
-        received yet.
+        """Read events from the history `changes`, and queue them for the set of watches
+        `watch_group`.
 
-        `effort` is the amount of work allowed, and each event that is read or queued reduces it.
-        Stop when `effort` has dropped to `reserve` or no events are left. Return the remaining
-        `effort`.
+        `effort` is a work budget, and each event uses some of it. Stop when no events are left or
+        the budget has dropped to `reserve`, the part that the caller keeps for other watches.
+        Return the remaining budget.
         """
         self._remove(watch_group)
         position = changes.next_position
@@ -315,15 +320,16 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the position in the event history of the nearest watch that is ahead of the
-        watches in `watch_group`. Return the constant ``NOWHERE`` if no active watch is ahead.
+        """Return the next position in the event history at which other active watches are waiting,
+        searching forward from ``watch_group.position``. Return ``NOWHERE`` if there is none.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Move the watches in `watch_group` forward to `position` in the event history, and merge
-        them with the other watches that they reach on the way. Return the merged WatchGroup.
+        """Advance the set of watches `watch_group` to `position` in the event history. Return one
+        set that holds these watches and all other active watches between the old and the new
+        position, inclusive.
 
         The caller must already have queued the events before `position` for all these watches.
         """

@@ -61,7 +61,7 @@ class IntervalNode(Generic[AnyWatcher]):
     centre: bytes
     by_start: list[Span[AnyWatcher]]
     by_end: list[Span[AnyWatcher]]
-    """Sorted by end, in descending order."""
+    """The key ranges that contain ``centre``, sorted by their end key in descending order."""
     below: "IntervalNode[AnyWatcher] | None"
     above: "IntervalNode[AnyWatcher] | None"
 
@@ -91,7 +91,7 @@ class WatchIndex(Generic[AnyWatcher]):
         self._fresh: dict[Span[AnyWatcher], None] = {}
         """The watched ranges that were added since the interval tree was built."""
         self._unused = 0
-        """The number of spans in the tree that have no watchers."""
+        """The number of key ranges in the interval tree ``_tree`` that are no longer watched."""
 
     def __len__(self) -> int:
         return self._count

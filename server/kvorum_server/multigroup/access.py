@@ -1,8 +1,11 @@
-"""Authentication and authorization of requests.
+"""Authenticates and authorizes requests.
 
-Users and permissions are stored in the catalog, of which every node has a replica. The node that
-admits a command or serves a query or watch checks it against its local copy. A copy without contact
-to its leader may miss a revocation, so after ``STALE_MS_MAX`` the node rejects requests.
+Users and permissions are stored in the *catalog*, the Raft group that holds the cluster's metadata.
+Every node has a replica of the catalog, and checks commands, queries and watches against that local
+replica.
+
+A replica that has lost contact with the catalog's leader may not learn that a permission was
+revoked. The node therefore rejects requests after ``STALE_MS_MAX`` without contact.
 """
 
 from collections.abc import Mapping
@@ -56,8 +59,7 @@ class Access:
     users and roles.
 
     `requires_tls` is true if the node accepts only TLS connections. Such a node rejects requests
-    until it has learned whether auth is enabled. Other nodes need not wait, because auth cannot be
-    enabled while a node accepts plaintext.
+    until it has learned whether auth is enabled.
     """
 
     def __init__(
@@ -69,7 +71,9 @@ class Access:
         requires_tls: bool,
     ) -> None:
         self.config = Config()
-        """The node's options with the cluster's settings. Set before any replica is created."""
+        """This node's options, in which the cluster-wide options are overridden by the values that
+        the cluster was created with. It is set before any replica is created.
+        """
         self.auditor = auditor
         self._replicas = replicas
         self._directory = directory
@@ -108,6 +112,8 @@ class Access:
             return True
         # The auth setting is stored in the catalog (the metadata group). It is unknown until this
         # node first contacts that group's leader, and while the local replica has lost its state.
+        # A node that accepts plaintext can assume that auth is disabled, because auth cannot be
+        # enabled while any node accepts plaintext.
         return self._requires_tls and (accounts is None or self._fresh_at is None)
 
     @property
@@ -133,12 +139,11 @@ class Access:
     # --- Authentication ---
 
     def identify(self, name: str, token: str) -> Identity | Error | None:
-        """Authenticate a client and return its Identity, or an Error on failure. `token` is the
-        client's login token, and `name` is the user name in its TLS certificate.
+        """Authenticate a client and return its Identity, or an Error on failure. Return None if
+        auth is disabled.
 
-        Return None if auth is disabled.
-
-        The token takes precedence, because programs of several users may share a machine.
+        `token` is the client's login token, and `name` is the user name in its TLS certificate. If
+        the client has both, the token determines the user.
         """
         accounts = self._accounts
         if accounts is None or not accounts.enabled:
@@ -150,6 +155,8 @@ class Access:
                 "give a user and password"
             )
             return Error(code=UNAUTHENTICATED, message=reason)
+        # The token takes precedence, because the programs of several users may share one machine
+        # and its certificate.
         if token and claimed is None:
             try:
                 return read_token(accounts, token, self.log_time)

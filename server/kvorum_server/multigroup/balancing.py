@@ -1,9 +1,14 @@
-"""Balancing of replicas and leaders across nodes.
+"""Spreads replicas and leaders evenly across the nodes.
 
-With several partitions, the **catalog** leader runs the planner (``placement/planner.py``) every
-few ticks to spread replicas evenly. Each **partition** leader transfers leadership to the
-*preferred* leader, which is the first voter in the desired placement. With a single partition, its
-leader should also lead the catalog, so that only one node of an idle cluster sends heartbeats.
+The *catalog* is the Raft group that stores the cluster's metadata. It lists the nodes that should
+hold each partition. The first voter in that list is the partition's *preferred leader*.
+
+With several partitions, the catalog's leader plans replica moves every few ticks (see
+``placement/planner.py``). The leader of each partition transfers leadership to the preferred
+leader.
+
+With a single partition, the partition's leader should also lead the catalog, so that only one node
+of an idle cluster sends heartbeats.
 """
 
 from collections.abc import Collection
@@ -22,7 +27,9 @@ HAND_OVER_TICKS = 8
 """Minimum interval between two leader transfers from one node."""
 
 DOUBLINGS_MAX = 6
-"""Maximum number of times that the wait doubles after failed transfers to a preferred leader."""
+"""The maximum number of times that the delay before a leadership transfer is doubled. The delay
+starts at ``preferred_leader_wait_ms`` and doubles after each failed transfer.
+"""
 
 
 class Balancing:
@@ -33,7 +40,9 @@ class Balancing:
         self._peers = peers
         self._ticks = 0
         self._absent_since: dict[NodeId, int] = {}
-        """On the catalog leader: the tick since which each absent member has been unreachable."""
+        """Maps each unreachable member to the tick at which it was first found unreachable. Only
+        the node that plans replica moves fills this in.
+        """
         self._healthy_since: dict[GroupId, int] = {}
         """The tick since which each group's preferred leader has been ready to lead."""
         self._failed_transfers: dict[GroupId, int] = {}
@@ -42,7 +51,8 @@ class Balancing:
         self._nodes: tuple[RingNode, ...] = ()
         self._aims: Targets = {}
         self._settled: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
-        """The last inputs for which the planner proposed nothing. It is skipped until they change.
+        """The state of the cluster when ``plan`` last found nothing to move, or None. ``plan``
+        returns early while that state is unchanged.
         """
         self.waiting_for = ""
         """Why leaving or draining members still hold replicas; empty if they are not blocked."""

@@ -61,7 +61,9 @@ class Checkpoints:
         self._is_disk_full = False
         self._is_requested = False
         self.started = self.finished = 0
-        """The numbers of checkpoints that have started and finished since the node started."""
+        """Counters of the checkpoints since the node started: ``started`` counts those that have
+        begun, and ``finished`` counts those that have completed.
+        """
 
     def request(self) -> None:
         """Request a checkpoint (a flush of the applied state to disk) at the next opportunity, even

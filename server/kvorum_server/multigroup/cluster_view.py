@@ -1,8 +1,12 @@
-"""One node's view of the cluster: members, feature level, leaders and their addresses.
+"""One node's view of the cluster: its members, leaders, addresses and feature level (the version of
+the data formats).
 
-Everything is read on demand from the node's replicas: members from its catalog, and leaders from
-its consensus cores. Nothing is cached or decided here, so two nodes may briefly disagree. Anything
-that must be consistent across nodes goes through a log.
+Everything is read on demand from the node's replicas. The members come from the replica of the
+*catalog*, the Raft group that stores the cluster's metadata. The leader of a group comes from the
+Raft state of that group's replica.
+
+The view caches nothing and makes no decisions. Two nodes may briefly have different views, so any
+decision that all nodes must agree on has to go through a Raft log.
 """
 
 from collections.abc import Mapping

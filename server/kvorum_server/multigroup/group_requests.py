@@ -1,9 +1,14 @@
-"""Internal commands from this node to the leader of any group, and their responses.
+"""Sends internal commands from this node to the leader of any Raft group, and handles the
+responses.
 
-Groups depend on each other: the catalog tracks their members, and a transaction must finish in all
-of its groups. Such a *call* is handled like a client request. It is sent to the presumed leader,
-which admits it or rejects it with a leader hint, and it is answered when its entry is applied. A
-call to the node itself is delivered with the next batch of events.
+Groups need to send commands to each other. For example, each group reports its members to the group
+that stores the cluster's metadata, and a transaction must finish in all of its groups.
+
+One such command is a *call*. A call is handled like a client request. It is sent to the presumed
+leader, which responds after it has applied the command. A node that is not the leader rejects the
+call and names the leader, if it knows one.
+
+A call from a node to itself is queued, and handled in the next ``ReplicaManager.turn``.
 """
 
 from collections.abc import Callable, Collection
@@ -34,16 +39,22 @@ HOPS_MAX = 3
 """Maximum number of nodes that one call is sent to."""
 
 RETRY_TICKS_MIN = 20
-"""The shortest interval at which a ``DeferredRequest`` is retried. Where responses are slow, the
-interval is twice their latest delay.
+"""The minimum number of ticks before an unanswered request to another Raft group is sent again. If
+responses are slow, the interval grows to twice the latest response time.
 """
 
 CALL_TIMEOUT_TICKS = 120
-"""How long a response is accepted. This is longer than the retry interval, because a call that
-crosses a slow network and waits for a commit takes four one-way delays."""
+"""The number of ticks after which an unanswered request to a Raft group's leader is forgotten. A
+later response is ignored.
+
+This is longer than ``RETRY_TICKS_MIN`` because a response can take two round trips on a slow
+network: one to the leader, and one from the leader to its followers.
+"""
 
 FOLLOW_UPS_MAX = 1024
-"""Maximum unapplied commands of one kind that a group proposes after responses from other groups.
+"""The maximum number of follow-up commands of one type that a partition may have queued or in
+flight. A follow-up command records another group's response, such as the outcome of a transaction,
+in the partition's own log.
 """
 
 ResultCallback = Callable[[Result], None]
@@ -59,7 +70,9 @@ class GroupRequest:
     begun_at: int
     """The tick at which the call started."""
     deferred: bytes = b""
-    """The ``DeferredRequest.name`` of the command; empty if it is not a deferred request."""
+    """The name under which this request's retry timer is stored, or empty if it has no retry timer.
+    Only the requests that finish cross-partition transactions have one.
+    """
     hops: int = 0
     is_overdue: bool = False
 
@@ -99,7 +112,9 @@ class GroupRequests:
         """Incoming calls in progress: (calling node, its call number) by local request id."""
         self._own: list[Envelope] = []
         self._deferred_requests: dict[bytes, int] = {}
-        """The tick at which each deferred request may be retried."""
+        """The retry timers of the requests that finish cross-partition transactions. Maps the name
+        of each request to the tick at which it may be sent again.
+        """
         self._retry_ticks = RETRY_TICKS_MIN
 
     def tick(self) -> None:

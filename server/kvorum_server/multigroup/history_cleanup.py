@@ -14,7 +14,9 @@ class HistoryCleanup:
         self._replicas = replicas
         self._last_group: GroupId = 0
         self.finished = 0
-        """The number of calls of ``advance`` after which no compacted history was left."""
+        """The number of completed cleanups. It increases each time ``advance`` finds that no
+        compacted history is left.
+        """
 
     def advance(self) -> bool:
         """Delete a limited number of compacted key versions. Return False if none remain."""

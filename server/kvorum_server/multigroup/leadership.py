@@ -1,7 +1,12 @@
-"""Leader transfer (Raft thesis, 3.10): choosing the node that takes over a group.
+"""Chooses the next leader of a Raft group and transfers leadership to it (Raft thesis, 3.10).
 
-A node transfers leadership when it shuts down, when its disk is full, when it has no catalog, on an
-operator's request, and when another node is the preferred leader (see ``balancing.py``).
+A node transfers leadership in these cases:
+
+- It is shutting down.
+- Its disk is full.
+- It has no usable copy of the cluster's metadata, for example while that copy is being rebuilt.
+- An operator requests the transfer.
+- Another node should lead so that the load is balanced (see ``balancing.py``).
 """
 
 from collections.abc import Collection
@@ -29,9 +34,11 @@ def reachable(replica: Replica, connected: Collection[NodeId]) -> dict[ReplicaId
 
 
 def hand_over(replica: Replica, connected: Collection[NodeId], target: NodeId | None) -> bool:
-    """Transfer leadership to `target`, or to the most up-to-date connected voter if it is None.
+    """Start transferring the leadership of `replica` to the node `target`. If `target` is None,
+    choose the most up-to-date voter among the `connected` nodes. Return whether a transfer started.
 
-    Return False if no node can take over now. A transfer in progress is not replaced.
+    If a transfer is already in progress, let it continue and return whether its target is
+    connected.
     """
     if not replica.is_leader:
         return False

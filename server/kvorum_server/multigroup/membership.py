@@ -1,8 +1,15 @@
-"""A node's membership work: reconfiguring the groups it leads, reporting and removing replicas.
+"""Carries out membership changes on one node.
 
-Decisions are made elsewhere. The catalog holds the desired members, and each group's log holds the
-actual ones. Updates for the catalog are sent to its leader as calls (see ``group_requests.py``) and
-retried until their effect is visible.
+The *catalog* is the Raft group that stores the cluster's metadata, including the desired members of
+every group. Each group's own log holds its actual members. This module does not choose the desired
+members. It has three tasks:
+
+- Change the actual members of each group that this node leads to the desired ones.
+- Report the actual members of those groups to the catalog.
+- Delete this node's replicas that have been removed from their groups.
+
+Updates for the catalog are sent to its leader (see ``group_requests.py``). They are retried until
+the catalog shows their effect.
 """
 
 from collections.abc import Collection, Sequence
@@ -52,9 +59,11 @@ FORGOTTEN_TIMEOUTS = 30
 """Election timeouts without leader contact after which a learner assumes that it was removed."""
 
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
-"""Interval for checking all groups and repeating reports that the catalog does not show yet. Groups
-with a change in progress are checked every tick. A node that leads no group uses the longer
-interval, unless the catalog has changed.
+"""The number of ticks between checks that all of a node's Raft groups have their desired members.
+Each check also resends any updates that are still missing from the cluster's metadata.
+
+``IDLE_REPORT_TICKS`` applies while the node leads no group and the metadata is unchanged. A group
+with a membership change in progress is checked at every tick.
 """
 
 TOKEN_KEY_BYTES = 32
@@ -98,9 +107,13 @@ class MembershipManager:
         self._peers = peers
         self._balancing = Balancing(config=config, peers=peers)
         self.address = ""
-        """This node's advertised address; empty = the address in the catalog."""
+        """The address to store for this node in the cluster's member list. If it is empty, the
+        stored address is kept.
+        """
         self.backup_records: Sequence[RecordBackup] = ()
-        """Backup times to send to the catalog at the next check."""
+        """Commands that record the times of backups in the cluster's metadata. ``tick`` sends them
+        when it next checks all groups, and then clears this attribute.
+        """
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0
         self._seen: dict[GroupId, Configuration] = {}
@@ -108,7 +121,9 @@ class MembershipManager:
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
         self._fitting: dict[GroupId, tuple[Configuration, int]] = {}
-        """For each group, a configuration and the placement version that it is known to match."""
+        """A cache of the Raft groups that were found to need no membership change. Maps each group
+        to its configuration and the version of its desired member list at that time.
+        """
 
     # --- Every tick ---
 

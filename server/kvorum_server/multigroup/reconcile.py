@@ -37,17 +37,21 @@ def next_step(
     """Return the next membership change that takes a Raft group from its committed `configuration`
     towards `placement`, the nodes that should hold its replicas.
 
-    `caught_up` are the learners with a nearly complete log. `able` are the replicas that can serve,
-    including the leader. No voter is removed if fewer than `voters_min` would remain. `gone` are
-    replica ids that can no longer be used; a learner with such an id gets a new id.
+    A change has up to three steps:
 
-    1. A missing node gets a new replica id and starts as a **learner**, so no quorum changes.
+    1. A new node gets a new replica id and starts as a learner, so no quorum changes.
     2. When the learners to be promoted have caught up, any number of voters change together by
-       **joint consensus** (Raft paper, section 6). Decisions then need a majority of the old *and*
-       of the new voters.
-    3. When the joint configuration is committed, the old half is dropped.
+       joint consensus (Raft paper, section 6).
+    3. When the joint configuration is committed, the old voters are dropped.
 
-    It is safe to pass an outdated `placement`: it never undoes a change made for a newer one.
+    Args:
+        placement: The desired members. It is ignored if it is older than `configuration`.
+        caught_up: The learners with a nearly complete log.
+        able: The healthy replicas, including the leader. A change of voters waits until these
+            replicas form a quorum of the new configuration.
+        voters_min: No voter is removed if fewer than this number would remain.
+        gone: Replica ids that their nodes have rejected as outdated. A learner with such an id is
+            added again under a new id.
 
     >>> three = Configuration.initial((11, 22, 33))
     >>> seats = [Seat(identity=identity, voter=True) for identity in (11, 22, 44)]
@@ -128,12 +132,12 @@ def _with_voters(
     name_of: Callable[[NodeId], str],
     voters_min: int,
 ) -> Step:
-    """Return the next membership step that changes a Raft group's voters through joint consensus.
-    `seats` is the desired membership.
+    """Return the next change to a Raft group's voters, as a Step that holds either a joint
+    configuration or the reason why the change must wait. The Step is empty if no change is needed.
 
-    The step promotes the learners in `caught_up` that should be voters, and removes the voters that
-    are not in `seats`. A voter stays until its replacement has caught up. No voter is removed if
-    fewer than `voters_min` would remain.
+    `seats` is the desired membership. Learners that should be voters are promoted once they are in
+    `caught_up`. Voters that are no longer wanted are removed, unless their successor is still
+    catching up or fewer than `voters_min` voters would remain.
     """
 
     def seat_of(replica: ReplicaId) -> Seat | None:
@@ -150,7 +154,7 @@ def _with_voters(
             ready.append(replica)
         else:
             behind.append(name_of(seat.identity))
-            kept.add(seat.replaces)
+            kept.add(seat.replaces)  # the voter that this learner replaces stays for now
     voters = [
         replica
         for replica in configuration.voters
@@ -181,11 +185,11 @@ def _unless_stuck(
     able: Collection[ReplicaId],
     name_of: Callable[[NodeId], str],
 ) -> Step:
-    """Check that a Raft group would stay available after changing from `configuration` to
-    `changed`. The check passes if the healthy replicas, `able`, form a quorum of `changed`.
+    """Approve a Raft group's new configuration, `changed`, only if the healthy replicas form a
+    quorum in it. `able` holds the ids of the healthy replicas.
 
-    Return a Step that holds either `changed` or, if the check fails, a message that names the
-    unhealthy voters.
+    Return ``Step(changed)`` to approve it. Otherwise return ``Step(waiting=reason)``, where the
+    reason names the unhealthy voters.
     """
     # `able` holds the replicas that responded recently and have intact data. A voter that has lost
     # its data can still help to commit entries. It is excluded from `able` anyway, because it may

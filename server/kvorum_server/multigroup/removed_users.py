@@ -7,7 +7,9 @@ from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 
 COMMANDS_MAX = 256
-"""Maximum commands of each kind that a partition has in flight for removed users."""
+"""The maximum number of commands that a partition may have in flight to close the sessions of
+removed users. The same limit applies separately to the commands that revoke their leases.
+"""
 
 
 def release_removed_users(accounts: AccountTable, replicas: Iterable[Replica]) -> None:

@@ -95,7 +95,9 @@ class ReplicaManager:
         self.boot = recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
-        """Whether the bootstrap record is durable here. It is sent to other nodes only then."""
+        """Whether this node has durably stored the record of the cluster's initial members and
+        settings. The node sends that record to other nodes only after this is true.
+        """
         self.disk_full = self.stopping = self._engine_is_behind = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
@@ -132,7 +134,9 @@ class ReplicaManager:
             secrets=randomness,
         )
         self._level = self.directory.level
-        """The feature level for the current batch of events, used for admission and new entries."""
+        """The cluster's feature level (the version of its data formats), read once per batch of
+        events. It determines which commands are accepted, and is written into new log entries.
+        """
         self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
         self.access = Access(
             self.replicas, self.directory, self._auditor, requires_tls=_requires_tls(config)
@@ -293,8 +297,8 @@ class ReplicaManager:
         """Apply committed log entries to the state machines of the replicas that have pending work.
         Return the replicas that applied any entries.
 
-        A replica may postpone its entries to a later call, so that more urgent network and disk I/O
-        is not delayed.
+        Some entries may be left for a later call, for example if the node has messages to send
+        first.
         """
         # Applying a large entry takes milliseconds, so let the node send its messages and write its
         # log records first. A follower also waits until its own log write is durable, because the
@@ -566,8 +570,8 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Before the node stops, save the current time in the log of every Raft group that has
-        leases, by proposing a no-op entry.
+        """Propose a no-op entry in every Raft group that has leases, because the node is about to
+        stop. The entry's timestamp lets the leases keep their remaining TTL across a restart.
         """
         # Leases expire by the group's clock, which is stored only in the timestamps of log entries.
         # After all nodes restart, the clock resumes from the last timestamp in the leader's log. If
@@ -632,11 +636,11 @@ class ReplicaManager:
 
     @property
     def has_saved_log_time(self) -> bool:
-        """Whether every Raft group that has leases has saved the shutdown time in this node's log
-        on disk.
+        """Whether the no-op entries that this node requested at the start of its shutdown are on
+        its disk.
 
-        The node waits for this before it exits, so that leases keep their remaining TTL across a
-        restart.
+        The node waits for these entries before it exits, because their timestamps are needed to
+        restore the remaining TTL of each lease after a restart.
         """
         return not (self._log_time_at_stop and self._writes) and all(
             self.replicas[group].consensus.log.last_stamp >= log_time

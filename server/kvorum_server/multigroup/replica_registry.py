@@ -1,9 +1,15 @@
-"""Creation and removal of a node's replicas.
+"""Creates and removes a node's replicas.
 
-A replica is created from the write-ahead log, the bootstrap record or a leader's message. Only this
-module assembles its three parts, which must be consistent: a consensus core with the contents of
-the write-ahead log, a state machine on the rows of a *space* (a key prefix in the storage engine),
-and the bookkeeping between them.
+A replica is created in three cases: at startup from the write-ahead log, when a new cluster is
+created, and when a group's leader first contacts a node that was added to the group.
+
+A replica has three parts:
+
+- The consensus core, which holds the replica's vote and log entries from the write-ahead log.
+- The state machine, which keeps its data under one key prefix (a *space*) in the storage engine.
+- The ``Replica`` object, which passes committed entries from the core to the state machine.
+
+The parts must agree, for example on the last applied entry. Only this module assembles them.
 """
 
 from collections.abc import Callable
@@ -47,9 +53,11 @@ from kvorum_server.types import (
 
 
 class ReplicaRegistry:
-    """All replicas of a node, at most one per group (``by_group``).
+    """Creates, holds and removes the replicas of one node.
 
-    A removed replica id (``retired``) is never recreated, however late a message arrives.
+    ``by_group`` maps each Raft group to the node's only replica of it. ``retired`` maps a group to
+    the id of its last removed replica, so that a delayed message from a leader cannot create that
+    replica again.
     """
 
     def __init__(

@@ -1,9 +1,13 @@
-"""The storage quota: a limit on the size of a node's database files.
+"""Tracks the storage quota, a limit on the size of a node's database files.
 
-Only admission on a leader enforces the quota, so it never affects how an entry is applied. Unlike
-a node with a full disk, a node over its quota keeps receiving entries and snapshots, because it
-could otherwise not apply the deletions that free its space. It also keeps its leaderships, because
-a transfer would only let the data grow until the next node reaches its quota.
+Only a leader enforces the quota, by rejecting new writes before they enter the log. The quota
+therefore never affects how a log entry is applied.
+
+A node over its quota differs from a node with a full disk in two ways:
+
+- It keeps receiving log entries and snapshots, because it needs the deletions that free its space.
+- It does not transfer leadership. A new leader would accept writes again, and the data would keep
+  growing until that node reached its quota too.
 """
 
 from kvorum_server.config import Config
@@ -13,7 +17,9 @@ RESUME_PERCENT = 95
 """Writes resume below this share of the quota, so that the node does not switch back and forth."""
 
 FLUSH_MS = 500
-"""The minimum interval between the flushes that the quota requests."""
+"""The minimum interval, in milliseconds, between early flushes of the database's in-memory data to
+disk. A node near its quota flushes early, because only the size of the files can be measured.
+"""
 
 
 class StorageQuota:

@@ -38,7 +38,10 @@ class TickSkipper:
         self._group_requests = group_requests
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
-        """One tick more than the heartbeat interval of an idle group."""
+        """The maximum number of consecutive ticks that a node may skip if it leads no group. It is
+        one more than the heartbeat interval of an idle group, so a heartbeat normally wakes the
+        node first.
+        """
         # Checking all replicas for work after every event would be too slow. They are all checked
         # only when a tick runs. Between ticks, only the replicas that handle an event are checked.
         # Once a replica is found to have work, this flag stays False until the next tick.
@@ -53,21 +56,23 @@ class TickSkipper:
         self._is_idle = True
 
     def stay_awake(self) -> None:
-        """Mark the node as busy, so that it does not sleep through the next timer tick."""
+        """Mark the node as busy, so that its next periodic timer tick runs. An idle node skips
+        ticks to save CPU time.
+        """
         self._is_idle = False
 
     def check(self, replica: Replica) -> None:
-        """If `replica` has work to do in the upcoming timer ticks, prevent the node from skipping
-        the next tick.
+        """Mark the node as busy if `replica` has work to do now or soon. A busy node runs every
+        periodic timer tick, whereas an idle node skips ticks to save CPU time.
         """
         self._is_idle = self._is_idle and is_idle(replica, self._skipped_max + 1)
 
     def check_after_turn(self, active: Collection[Replica]) -> None:
-        """Prevent the node from skipping the next timer tick if a log write is in flight or a
-        replica in `active` has work to do.
+        """Mark the node as busy if a log write is in flight or a replica in `active` has work to
+        do. A busy node runs every periodic timer tick, whereas an idle node skips ticks.
 
-        Call this after each turn (one batch of events). `active` holds the replicas that handled
-        those events.
+        Call this after the node has processed a batch of events. `active` holds the replicas that
+        handled those events.
         """
         if self._writes:
             self._is_idle = False
@@ -76,10 +81,9 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Keep the node awake for the next timer tick if `replica` has Raft work in that tick, such
-        as an election timeout.
-
-        Heartbeats are not checked here, because the node always wakes up to send them.
+        """Check whether `replica` has Raft work other than heartbeats in the next timer tick, such
+        as an election timeout. If so, mark the node as busy, because an idle node may skip that
+        tick.
         """
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 

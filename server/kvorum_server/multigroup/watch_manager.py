@@ -1,8 +1,8 @@
-"""The watches of a node's clients, across all connections and groups.
+"""Manages the watches of a node's clients, across all connections and Raft groups.
 
 This module creates and ends watches, enforces limits, and pauses the watches of slow clients. After
-each batch of events, once the rows are written, it lets each group deliver its events (see
-``kv.watch``).
+the node has written newly applied changes to the storage engine, this module delivers those changes
+to the matching watches (see ``kv.watch``).
 """
 
 from collections import Counter
@@ -51,7 +51,9 @@ class ConnectionWatches:
     identity: Identity | None = None
     """The user whose permissions apply."""
     reports_progress: bool = False
-    """Whether a progress notification follows all events, to show which revisions are complete."""
+    """Whether the client gets a progress notification after each batch of watch events. The
+    notification states the revision up to which the client has received all events.
+    """
 
     @property
     def user(self) -> int | None:
@@ -59,14 +61,12 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the (position, watch id) pair for a progress notification about this connection's
-        watches on the Raft group `group`.
+        """Return how far this connection's watches on the Raft group `group` have progressed, as a
+        pair (position, watch id). The pair means that all these watches, up to and including that
+        id, have received every event before that position.
 
-        The position is how far the slowest watch has read the group's event history. It is at most
-        `end`, the end of that history.
-
-        The watch id tells the client which watches the notification covers: those with that id or a
-        lower one.
+        A position is a (revision, index within the revision) pair. `end` is the position after the
+        group's newest event.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [
@@ -102,8 +102,9 @@ class WatchManager:
         self._watchers: dict[int, ConnectionWatches] = {}
         self._groups: dict[GroupId, GroupWatches] = {}
         self._due_progress: dict[tuple[int, GroupId], bool] = {}
-        """The (connection, group) pairs that are due a progress notification. True = send it now,
-        even if the watches are behind.
+        """The pending progress notifications, keyed by (connection, group). The value is True to
+        send the notification immediately, or False to wait until the watches have received all
+        existing events.
         """
         self._progress_due_at = 0
         self._fresh_at: dict[GroupId, int] = {}

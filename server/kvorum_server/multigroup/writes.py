@@ -1,9 +1,12 @@
-"""Unconfirmed write-ahead log writes, and the messages and actions that wait for them.
+"""Tracks the writes to the write-ahead log that are not yet synced to disk, and the messages and
+callbacks that wait for them.
 
-The log records from one batch of events become one numbered Write. Messages and actions that depend
-on it stay here until the log writer reports ``Appended``. Output without records of its own, such
-as the acknowledgement of earlier entries, waits for the newest write in flight. Writes are
-confirmed in order.
+The log records from one batch of events become one numbered Write. Messages and callbacks that
+depend on those records are held here until the log writer reports, with an ``Appended`` event, that
+the write is durable. Writes become durable in order.
+
+A message can also depend on earlier records only, for example if it acknowledges entries that were
+received before. If its batch has no records, such a message waits for the newest write in flight.
 """
 
 from collections import deque

@@ -11,10 +11,15 @@ import time
 from collections.abc import Callable
 
 CONNECTIONS_MIN = 16
-"""The number of closed connections that justifies a collection."""
+"""The minimum number of connections that must close between two explicit runs of Python's garbage
+collector.
+"""
 
 SECONDS_PER_CONNECTION = 0.00025
-"""The CPU time that collections may use per closed connection; less than a TLS handshake."""
+"""The CPU seconds that may be spent on garbage collection for each closed connection. For example,
+after a collection that took 25 ms, the next one waits until 100 more connections have closed. This
+costs less per connection than a TLS handshake.
+"""
 
 
 class CycleCollector:

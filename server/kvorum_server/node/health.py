@@ -22,7 +22,9 @@ writes does not remove its node from a load balancer.
 """
 
 LEADERLESS_SECONDS = 60.0
-"""How long a replica that has not caught up may wait for a leader before readiness ignores it."""
+"""The seconds for which a lagging replica that has no leader keeps its node from being ready. After
+this time, the node can become ready although the replica has not caught up.
+"""
 
 
 class CatchUp:
@@ -81,7 +83,10 @@ class Health:
         self.is_stopping = False
         """Set when a shutdown begins, which is before the replicas learn of it."""
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())
-        """Cache of the groups placed on this node, with the catalog and index it was built from."""
+        """A cache of the Raft groups that the cluster's metadata assigns to this node. The tuple is
+        (metadata, its applied log index, groups); the first two items show whether the cache is
+        current.
+        """
 
     def update(self, now: float) -> bool:
         """Record this node's contact with leaders and its replication lag at time `now`. Return
@@ -191,7 +196,9 @@ class Absences:
         self._started_at = now
 
     def update(self, connected: Collection[NodeId], now: float) -> None:
-        """Record the members that are connected at `now`."""
+        """Set the last-seen time of each cluster member in `connected` to `now`. `connected` holds
+        the members that are currently connected to this node.
+        """
         for identity in connected:
             self._seen_at[identity] = now
 

@@ -14,13 +14,18 @@ from kvorum_server.types import GroupId
 BACKUPS_FILE = "backups.json"
 
 FUTURE_SECONDS_MAX = 3600
-"""A time that is further in the future came from a wrong clock. It is ignored, because it would
-hide the absence of later backups.
+"""The maximum number of seconds by which the recorded time of a backup may be ahead of this node's
+clock.
+
+A later time must come from a wrong clock and is ignored. Otherwise the last backup would still look
+recent after backups had stopped.
 """
 
 CORRECTION_SECONDS = 60
-"""How long after a backup this node tries to replace such a time in the catalog. The limit keeps
-two nodes with different clocks from replacing each other's times forever.
+"""The seconds after a backup during which this node may overwrite a wrong backup time (one far in
+the future) in the cluster's metadata.
+
+Without this limit, two nodes with different clocks could overwrite each other's times forever.
 """
 
 

@@ -22,16 +22,23 @@ from kvorum_server.options import amount_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADS_BYTES = 64 * KIB
-"""Allowance for the headers of a message or log."""
+"""The bytes to allow for headers when one size limit is derived from another. For example,
+``log_bytes_max`` must exceed the size of the largest log entry by this amount.
+"""
 
 ITEM_BYTES = 64
 """The overhead per item in a response, in addition to its key and value."""
 
 TTL_MS_MAX = 1 << 62
-"""A lease expiry has 63 bits. Half of that range is reserved for log time."""
+"""The longest lease TTL that can be configured, in milliseconds. A lease's expiry time is the
+current time plus the TTL and must fit in 63 bits, so each of the two gets half of that range.
+"""
 
 LONG_TICKS_MIN = 20
-"""An oversized ``tick_ms`` is reduced until this many ticks fit in a 32-bit timeout."""
+"""The number of ticks assumed for an election timeout when the maximum of ``tick_ms`` is computed,
+unless ``election_ticks_min`` is lower. There is a maximum because the node's status reports the
+election timeout in milliseconds as a 32-bit number.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +103,10 @@ FIELDS = (
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )
-"""Upper bounds for options that are stored in fixed-size fields, in the order to apply them."""
+"""The upper bounds of the options whose values must fit in a storage or message format, such as a
+32-bit field. They must be applied in this order, because the last bounds depend on the adjusted
+``tick_ms``.
+"""
 
 AT_MOST = (
     Bound(

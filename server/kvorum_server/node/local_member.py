@@ -1,7 +1,10 @@
-"""The local node as a cluster member: its handshake data, its peers, and cluster bootstrap.
+"""Provides this node's handshake data and the addresses of its peers, and creates a new cluster.
 
-Information about the cluster comes from three sources, in order of precedence: the catalog, the
-bootstrap record, and the startup options.
+Information about the cluster comes from three sources, in order of precedence:
+
+1. The *catalog*, the Raft group that stores the cluster's current metadata.
+2. The *bootstrap record*, which holds the members and settings that the cluster was created with.
+3. The node's startup options.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -145,16 +148,17 @@ class LocalMember:
         return known or named.get(config.name, configured)
 
     def contacts(self, connected: int) -> list[Contact]:
-        """Return the nodes to connect to. `connected` is the number of peers connected now.
+        """Return the nodes to connect to. These are normally the members in the cluster's metadata.
+        A member that may have moved appears once for each possible address.
 
-        The result lists the members in the cluster's metadata. If this node has no metadata yet,
-        the result lists the cluster's initial members or the nodes in the server options.
-
-        A member may appear more than once, with different addresses, because it may have moved.
+        `connected` is the number of peers connected now. If they are too few for a majority, the
+        addresses in the server options are included too.
         """
         manager, bootstrap = self._manager, self._manager.bootstrap
         known = manager.directory.contacts()
         if not known:
+            # This node has no metadata yet. Use the `--join` addresses and the members that the
+            # cluster was created with. If there are neither, use `--initial-cluster`.
             known = tuple(Contact(address) for address in self.joins)
             if bootstrap is not None:
                 named = bootstrap.members
@@ -204,8 +208,10 @@ class LocalMember:
         return moved_members(self._initial_cluster, self._manager.bootstrap)
 
     def address(self) -> str:
-        """Return this node's current address, which the cluster's member list must store so that
-        peers can connect. Return an empty string if this node is not a member.
+        """Return the address at which other members should connect to this node, or an empty string
+        if this node is not in the cluster's member list.
+
+        If this node has moved, the result can differ from the address in that list.
         """
         _, known = self._manager.directory.addresses().get(self._manager.identity, ("", ""))
         return address_of_member(self._config, self._moved, known) if known else ""

@@ -1,8 +1,11 @@
 """Configures structured logging to standard error, as coloured text or JSON.
 
-The ReplicaManager returns its state transitions as data (``events.Transition``), and the shell logs
-them. Nothing is logged per request. Times are UTC in ISO 8601. Each line is written together with
-its newline, so a killed process leaves no partial line for the next process to append to.
+The ReplicaManager performs no I/O. It returns its state transitions as data
+(``events.Transition``), and ``NodeCore`` logs them. Nothing is logged per request. Times are UTC in
+ISO 8601.
+
+Each line is written together with its newline, so a killed process leaves no partial line for the
+next process to append to.
 """
 
 import logging
@@ -17,7 +20,9 @@ get_logger = structlog.get_logger
 _ESCAPES = {
     code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if chr(code) not in "\t\n"
 }
-"""Control characters that the console format would print unchanged."""
+"""A ``str.translate`` table that maps each control character, except tab and newline, to its
+hexadecimal escape sequence. It is used for text logs, but not for JSON logs.
+"""
 
 
 def _escape_control_characters(

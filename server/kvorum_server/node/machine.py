@@ -4,7 +4,9 @@ import os
 import resource
 
 STEP_SECONDS = 0.5
-"""A wall clock deviation of at least this size counts as a step."""
+"""The smallest jump of the system time, in seconds, that is reported. Jumps are measured against a
+monotonic clock.
+"""
 
 
 class ClockSteps:

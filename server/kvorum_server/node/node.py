@@ -1,11 +1,12 @@
 """Runs a node with asyncio: startup, timers, threads, sockets and shutdown.
 
-The event loop runs the turns and appends to the write-ahead log, which only writes to the page
-cache. One thread syncs the log and another flushes the engine; both calls release the GIL.
+The event loop processes incoming messages and timer ticks in batches, called *turns*. It also
+appends to the write-ahead log, which only writes to the page cache. One thread syncs the log, and
+another flushes the storage engine. Both calls release the GIL.
 
-Any exception from a turn, sync or flush stops the node. A failed fsync is never retried because the
-contents of the disk are then unknown, and a node that has hit a bug must not keep serving. A
-storage error is reported in one line, a bug with its traceback.
+Any exception from a turn, sync or flush stops the node. A failed fsync is never retried, because
+the contents of the disk are then unknown. A node that has hit a bug must not keep serving either. A
+storage error is reported in one line, and a bug with its traceback.
 """
 
 import asyncio
@@ -81,7 +82,7 @@ DIRECTORY_SECONDS = 0.9
 """Minimum interval between data directory checks. An idle node ticks once per second."""
 
 HEALTH_SECONDS = 0.15
-"""Minimum interval between readiness checks, which run on the next tick after it."""
+"""The minimum number of seconds between two periodic checks of the node's readiness."""
 
 
 class Node:

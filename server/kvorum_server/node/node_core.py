@@ -43,12 +43,17 @@ SECOND_TICKS = 40
 """Ticks between checks of slowly changing state: one second by default."""
 
 SHORTAGE_TICKS = 4
-"""Ticks between free space checks while space is low, because the reserve can fill in a second."""
+"""The number of ticks between checks of the free disk space while that space is low. The checks are
+frequent because writes could use up the remaining space within a second.
+"""
 
 SHORTAGE_BYTES = 512 * MIB
 
 MEETING_TICKS = 10 * SECOND_TICKS
-"""Ticks after startup to wait for another member to report its address."""
+"""The number of ticks after startup during which this node does not take over an address that is
+registered for another member. This gives that member time to connect and show that it still uses
+the address.
+"""
 
 HELLO_TICKS = 8
 """Ticks after which the ServerHello message is rebuilt even if no replica has changed its role."""
@@ -136,7 +141,9 @@ class NodeCore:
         """Free disk space at the last check."""
         self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
-        """The number of a flush that is waiting for disk space."""
+        """The sequence number of the storage engine flush that is waiting for free disk space, or
+        None if no flush is waiting.
+        """
         self._hello = HelloCache(manager, config.name)
         self.log_writer = LogWriter(
             wal=wal,
@@ -208,11 +215,11 @@ class NodeCore:
         return len(self._inbox) >= self.config.inbox_events_max
 
     def turn(self, now: float, waited: float = 0.0) -> Effects:
-        """Process all queued events, and return the resulting messages and disk writes.
+        """Process this node's queued events, such as peer messages and client requests. Return the
+        resulting messages and disk writes, which the caller must pass to :meth:`carry_out`.
 
-        The caller passes the result to :meth:`carry_out`.
-
-        `now` is the node's time in seconds, and `waited` is the time since this call was scheduled.
+        `now` is the monotonic time in seconds. `waited` is the number of seconds since this call
+        was scheduled.
         """
         self._turn_is_due = False
         self._count_skipped_ticks(now)

@@ -1,16 +1,21 @@
-"""Opens a node's state, and replaces a corrupt state if the log is intact.
+"""Opens a node's RocksDB database (its *state*), and replaces the database if it is corrupt but the
+write-ahead log is intact.
 
-The rows are derived from the log, so a node that loses them keeps its identity, log and vote. The
-old state directory is quarantined, never deleted. The node starts with an empty state, replays each
-log that is still complete, and gets the rest from its peers (``storage/lost_state.py``). Meanwhile
-it acknowledges entries and votes, but does not lead or serve, and its status has an alarm.
+The database is derived from the log, so a node that loses the database keeps its identity, log and
+vote. The corrupt database is moved to a quarantine directory and is never deleted. The node then
+starts with an empty database.
 
-The state is corrupt if the engine cannot read its files or rows, if rows contradict each other, or
-if the state ends before a durable checkpoint. A full disk or a permission error is not corruption.
-A running node that detects corruption writes a note next to the state before it stops, for the next
-start.
+Each Raft group whose log is still complete is rebuilt by replaying that log. The other groups get
+their data from peers (see ``storage/lost_state.py``). Meanwhile the node acknowledges entries and
+votes, but does not lead or serve requests, and its status shows an alarm.
 
-If there is no other voter, nothing is moved, and the error asks the operator to restore a backup.
+The database is corrupt if its files or rows cannot be read, if rows contradict each other, or if it
+lacks changes that the log records as flushed. A full disk or a permission error is not corruption.
+A running node that detects corruption writes a marker file and stops. The marker makes the next
+start replace the database.
+
+A group cannot be rebuilt if its log was compacted and it has no other voter. In that case the
+database is not replaced, and the error asks the operator to restore a backup.
 """
 
 import contextlib

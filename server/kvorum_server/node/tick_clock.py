@@ -1,4 +1,4 @@
-"""Schedules ticks so that a stalled node does not start a needless election.
+"""Schedules timer ticks so that a stalled node does not start a needless election.
 
 A process can be suspended, swapped out, starved of CPU or paused by garbage collection. When it
 resumes, its clock has jumped, and it has received nothing from its leader only because it was not
@@ -8,8 +8,8 @@ running. Time is therefore counted in ticks during which the node ran:
 - A tick that is late by half an election timeout or more indicates a stall. It does not count, and
   the next tick comes a full interval later. This lets a follower read its leader's pending messages
   before it can campaign.
-- Two consecutive ticks are never both discarded, because a node that is always late is still alive
-  and may be the only one.
+- The tick after a stall always counts. Otherwise a node that is always late would never start an
+  election, even if no other node could become the leader.
 
 Ticks without any work may be skipped (``skip``); the node wakes up for the first tick after them.
 Skipped ticks count normally, unless the wake-up detects a stall.
@@ -44,7 +44,9 @@ class TickClock:
         self.lag_seconds = 0.0
         """The delay of the last tick."""
         self.has_stalled = False
-        """Whether the last tick detected a stall."""
+        """Whether the last tick was discarded because it came so late that the process must have
+        been paused.
+        """
 
     def skip(self, ticks: int) -> None:
         """Record that the idle node will sleep through its next timer ticks. `ticks` is the number

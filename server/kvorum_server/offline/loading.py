@@ -1,8 +1,8 @@
-"""Loads the items of a backup file into the rows of new groups.
+"""Loads the keys and leases of a backup file into the database of a restored cluster.
 
-Each item goes to the partition that owns its token. If the number of partitions is unchanged, that
-is its original group, and the new group continues with the leases, revisions and log time of the
-old one.
+Each key goes to the partition that its hash selects. If the number of partitions is unchanged,
+every key stays in its original partition. Each partition then continues with the leases, the
+revision and the clock (the timestamp of its log entries) that the backup recorded for it.
 """
 
 import contextlib
@@ -40,7 +40,9 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 FLUSH_BYTES = 64 * MIB
 """The amount of row data to buffer in memory between flushes."""
 HELD_ROWS_MAX = 200_000
-"""The number of rows that may wait for their own flush, separately from large values."""
+"""The number of rows buffered in memory at which they are written and flushed. Ordinary rows are
+buffered so that they do not end up in the same RocksDB file as large values.
+"""
 PROGRESS_BYTES = 4 * MIB
 
 Report = Callable[[int, int], None]
@@ -85,7 +87,8 @@ class BackupLoader:
     ) -> None:
         self.groups = dict(groups)
         self._last_user = last_user
-        """The highest user number that the new cluster has assigned; 0 without users."""
+        """The highest numeric user id that has been assigned in the restored cluster, or 0 if none.
+        """
         self._path = path
         self._reader = reader
         self._bump = revision_bump
@@ -103,9 +106,13 @@ class BackupLoader:
         self._saved: dict[GroupId, BackupGroup] = {}
         """The backup's groups that have been read so far."""
         self._old_leases: dict[int, BackupLease] = {}
-        """The leases of the group being read."""
+        """The leases of the partition that is being read from the backup file, by their id in the
+        backup.
+        """
         self._leases: dict[GroupId, dict[int, BackupLease]] = {group: {} for group in groups}
-        """The leases of each new group."""
+        """The leases to write to each partition of the restored cluster, by group id and then lease
+        id.
+        """
 
     def run(self) -> int:
         """Load the whole backup into the storage engine and flush it. Return the number of

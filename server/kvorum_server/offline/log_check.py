@@ -1,12 +1,17 @@
-"""Verifies every segment, write, record and entry of the write-ahead log of a stopped node.
+"""Verifies the whole write-ahead log of a stopped node.
 
-The check uses the same pass as startup (``storage/recovery.py``), so it reports the corruption that
-startup would reject: bad checksums, a broken chain of writes, lost synced data, wrong metadata at
-the start of a segment, contradictory records and missing entries. It also checks what startup
-leaves until apply: that each entry parses according to its kind, and that terms and log time never
-decrease.
+The check reads the log with the same code as a starting node (``storage/recovery.py``). It
+therefore reports all corruption that would prevent a start:
 
-The check changes nothing. A torn tail is reported as a note and is not truncated.
+- bad checksums, or wrong metadata at the start of a log file;
+- gaps between writes, or the loss of data that had been synced;
+- contradictory records, or missing Raft entries.
+
+It also makes two checks that a node makes only when it applies an entry. Each entry must parse
+according to its kind, and the terms and timestamps of a group's entries must never decrease.
+
+The check changes nothing. An incomplete write at the end of the log is reported as a note and is
+not truncated.
 """
 
 from collections import Counter

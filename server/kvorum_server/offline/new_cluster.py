@@ -79,9 +79,11 @@ class SurvivorState:
     held: Mapping[GroupId, RecoveredReplica]
     recreated: Mapping[GroupId, RecoveredReplica]
     transactions: Sequence[str]
-    """A line for each transaction whose atomicity is affected by the loss."""
+    """Warnings for the operator: one line for each cross-partition transaction that may lose its
+    outcome or some of its writes in the recovery.
+    """
     revision: int
-    """The highest revision in any surviving partition."""
+    """The highest revision among the partitions that this node has a replica of."""
 
 
 def force_new_cluster(
@@ -138,8 +140,8 @@ def force_new_cluster(
 
 
 def _inspect_survivor(data: Path, old: Bootstrap, check: LogCheck) -> SurvivorState:
-    """Read the state of the surviving node, from which a new cluster is to be created, in its data
-    directory `data`. Raise ToolError if that state is not sufficient for a new cluster.
+    """Read the data directory `data` of a node that has survived the loss of its cluster's quorum.
+    Raise ToolError if a new cluster cannot be created from that data.
     """
     lost = [group for group, replica in check.replicas.items() if replica.state_lost]
     if lost:
@@ -441,12 +443,13 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
     The entry has a higher term than any that the replica has seen, and goes at the end of its log.
     Committing it also commits all earlier entries, which may hold acknowledged writes.
 
-    `version` must be the log index at which the cluster's metadata drops the lost nodes. It
-    prevents a leader with older metadata from adding those nodes back.
+    `version` becomes the version of the new configuration. The caller must pass the index of the
+    entry that removes the lost nodes in the log of the cluster's metadata group.
     """
     end, before = _end_of(replica), newest_configuration(replica)
-    # `version` is a log index of the catalog. It may be lower than `before.version`, because this
-    # node's catalog may be behind the one that the group's last leader used.
+    # A leader ignores a desired member list that is older than `version`, so it cannot add the lost
+    # nodes back. `version` may be lower than `before.version`, because this node's metadata may be
+    # behind the metadata that the group's last leader used.
     configuration = Configuration(
         voters=(replica.replica,),
         outgoing=(),

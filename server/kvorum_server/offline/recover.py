@@ -1,8 +1,13 @@
-"""``kvorum-server recover``: writes an operator's recovery decision to the log.
+"""``kvorum-server recover``: repairs a stopped node by appending records to its write-ahead log.
 
-The operator can skip an entry, or create a new cluster from a survivor (``new_cluster.py``). Both
-operations reject a corrupt directory, change nothing until all checks have passed, and use a single
-atomic log write.
+The command has two operations:
+
+- Skip a Raft log entry that crashes the server whenever it is applied.
+- Create a new cluster from this node after most other nodes are permanently lost (see
+  ``new_cluster.py``).
+
+Both operations reject a corrupt data directory, change nothing until all checks have passed, and
+use a single atomic write.
 """
 
 import re

@@ -85,8 +85,8 @@ class Restore:
         """Derive an identifier of `size_bytes` bytes by hashing the restore options and the
         backup's `checksum`. `purpose` is a label that keeps different identifiers distinct.
 
-        All nodes of one restore derive the same bytes, and any other restore derives different
-        ones.
+        All nodes that restore the same backup with the same options derive the same identifier. To
+        get different identifiers for another restore, the operator passes a different ``--token``.
         """
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"
@@ -385,8 +385,8 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
 
 
 def _add_changes(options: ToolOptions) -> None:
-    """Add the command-line options that make the restored cluster differ from the backup, such as
-    ``--without-users`` and ``--revision-bump``.
+    """Add to the argument parser `options` the flags that make the restored cluster differ from the
+    backup, such as ``--without-users`` and ``--revision-bump``.
     """
     options.add_argument(
         "--revision-bump",

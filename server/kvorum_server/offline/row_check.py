@@ -1,8 +1,11 @@
-"""Verifies the rows of one replica: individually, against each other, and against the log.
+"""Verifies the key-value pairs (*rows*) that one replica has in the storage engine.
 
-The engine verifies the checksum of every block it reads, so reading all rows also verifies the
-files. In addition, the rows must match what the state machine writes (``kv/rows.py``). Comparison
-with other nodes is done by state hashes, not here.
+Each row must have the format that ``kv/rows.py`` defines. The rows must also be consistent with
+each other and with the replica's Raft log. The engine verifies the checksum of every block that it
+reads, so reading all rows also verifies the database files.
+
+This module does not compare the data with other nodes. Running nodes do that by exchanging hashes
+of their data.
 """
 
 import struct
@@ -99,8 +102,9 @@ class RowCheck:
 
     It checks these conditions:
 
-    - The last applied entry is in the Raft log, and is not older than the last recorded flush.
-    - A key's current version has the same bytes as the watch event that wrote it.
+    - The last applied entry is in the Raft log.
+    - The rows include all entries that the write-ahead log records as flushed to the database.
+    - A key's current version is identical to the copy in the stored watch event for that change.
     - A key's revisions are in order, and none is higher than the replica's revision.
     - A large value that is stored separately and its key's current version refer to each other.
     - Every watch event above the compacted revision matches a current or past version of its key.
@@ -126,7 +130,9 @@ class RowCheck:
         self._lease_prefix = table_prefix(replica.space, Table.LEASE)
         self._lease_key_prefix = table_prefix(replica.space, Table.LEASE_KEY)
         self._unmatched = 0
-        """The number of key versions seen so far, minus the number of events that match one."""
+        """The number of uncompacted key versions for which no stored watch event has been found
+        yet. Every version has one such event, so this is 0 after a scan of intact data.
+        """
         self._findings = findings
         self._checks: dict[Table, Callable[[bytes, bytes], None]] = {
             Table.CURRENT: self._current,

@@ -1,8 +1,10 @@
 """``kvorum-server token``: restores access for an operator who is locked out.
 
-A node's catalog contains the token signing key, so access to its disk implies full access to the
-cluster. This tool prints a token with all permissions, valid for one hour, with which the operator
-can reset a password. The node must be stopped, and its data is not changed.
+This tool prints a login token with all permissions, valid for one hour, with which the operator can
+reset a password. The node must be stopped, and its data is not changed.
+
+The tool reads the key that signs tokens from the node's copy of the cluster's metadata. Access to a
+node's disk therefore implies full access to the cluster.
 """
 
 from collections.abc import Sequence

@@ -46,7 +46,10 @@ Progress = Callable[[str, int, int], None]
 
 _PLACE = re.compile(r"(\d+\.sst) offset (\d+)")
 _COPIED = ("CURRENT", "rocksdict-config.json")
-"""Small files that the RocksDB binding rewrites when it opens a database."""
+"""The names of the database files that are copied, instead of linked, into the temporary directory
+in which ``verify`` opens the database. The RocksDB binding rewrites these files, and the originals
+must not change.
+"""
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -1,15 +1,16 @@
-"""The wire encoding of messages between replicas.
+"""Encodes and decodes the messages between replicas.
 
-Every message dataclass in ``types`` has one oneof field in ``peer.proto``. ``_CODECS`` pairs it
-with an encoder and a decoder, and a contract test checks that the table is complete. Input is
-untrusted: decoding any bytes returns a value or raises :class:`MalformedFrame`.
+Every message dataclass in ``types`` has one oneof field in ``peer.proto``. ``_CODECS`` pairs the
+dataclass with an encoder and a decoder, and a contract test checks that this table is complete.
+Input is untrusted: decoding any bytes returns a value or raises :class:`MalformedFrame`.
 
-Heartbeats are so numerous that all heartbeats of a frame are encoded together in columns, ahead of
-the other messages.
+Heartbeats are very frequent, so all heartbeats of a frame are encoded together, ahead of the other
+messages. They are stored as one list per field: a list of all terms, a list of all commit indexes,
+and so on.
 
-For speed, encoders fill in messages in place, because protobuf copies a nested message by encoding
-and decoding it. Decoders slice repeated fields, because direct iteration fetches items one by one
-and ends with an exception.
+Two techniques are used only for speed. Encoders fill in nested messages in place, because
+protobuf copies a message by encoding and decoding it. Decoders copy a repeated field with ``[:]``,
+because that is faster than iterating over the field.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -193,10 +194,11 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
 
 
 def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
-    """Convert a batch of heartbeats from one list per field to one tuple per heartbeat.
+    """Convert a batch of heartbeats from one list per field to one tuple per heartbeat. Raise
+    MalformedFrame if the lists differ in length.
 
-    `fields` holds the lists of all fields except the last. The last field's list, `newer`, is
-    separate because older releases do not send it. If that list is empty, zeros are used.
+    `fields` holds the lists of the required fields. `newer` is the list of one more field, which
+    older releases do not send. Its value comes last in each tuple, and is 0 if the list is empty.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])

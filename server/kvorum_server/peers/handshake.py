@@ -2,18 +2,23 @@
 
 Each side sends a PeerHello and validates the other's. The rejecting side closes the stream with a
 one-line reason and remedy. A *fresh* node, one that belongs to no cluster yet, treats a rejection
-as fatal, because an operator is watching its first start. A cluster member logs it and continues,
-so that an outsider cannot stop a healthy member.
+as fatal, because an operator is watching its first start. A cluster member logs the rejection and
+continues, so that an outsider cannot stop a healthy member.
 
-A data directory counts its starts, and every process picks a random number. A peer that has seen
-two processes running on copies of one directory can therefore distinguish them. Nodes also report
-the durable end of their log, in the hello and once per second while it grows. A directory whose log
-ended before that position when it was opened is an old copy that lacks votes and entries. It is
-rejected regardless of what it writes later. Peers keep these positions only in memory, so they
-cannot detect a copy after their own restart.
+The handshake detects a node that runs on a copy of a data directory in two ways:
 
-The first-named initial node creates the bootstrap record once, after all initial nodes have
-connected. Fresh nodes adopt it (see ``placement/bootstrap.py``).
+- The hello contains the number of times that the directory was started, and a random number that
+  identifies the process. If a new process does not report a higher start count than the previous
+  one, it runs on a copy.
+- Each node reports where its durable log ends, in the hello and once per second while the log
+  grows. If a node restarts with a shorter log than it has reported before, its directory is an old
+  copy that lacks votes and entries. The node is rejected even if its log grows again later.
+
+A peer keeps these numbers only in memory, so it cannot detect a copy after its own restart.
+
+A new cluster is created by the first node in ``--initial-cluster``. After all initial nodes have
+connected, that node creates the *bootstrap record*, which lists the initial members and settings.
+The record is created only once, and fresh nodes adopt it (see ``placement/bootstrap.py``).
 """
 
 from collections.abc import Mapping

@@ -1,13 +1,20 @@
-"""Sans-I/O logic for streams between nodes: dialling, admission and disconnects.
+"""Decides when to open, accept and close the streams between nodes. This module performs no I/O.
 
-One stream per pair of nodes carries the envelopes of all groups. The node with the smaller identity
-dials. A fresh node knows no identities, so it dials all peers, and a stream dialled in the wrong
-direction ends after the hellos. Between members such a stream is kept if there is no other, so a
-node that has moved reconnects before DNS is updated. This layer has no retries or acknowledgements;
-the consensus protocol resends lost messages.
+One stream per pair of nodes carries the messages of all Raft groups. This layer has no retries or
+acknowledgements, because the consensus protocol resends lost messages.
 
-With stale DNS records, a host name may lead to the wrong node. That neither stops this node nor
-updates the other node's address. A wrong node behind an IP address can do both.
+Normally the node with the smaller id dials. A node that belongs to no cluster yet knows no ids, so
+it dials all peers. A stream that was dialled by the node with the larger id is closed after the
+handshake. Two members keep such a stream if they have no other, so that a node that has moved can
+reconnect before DNS is updated.
+
+An address may lead to a different node than expected. The response depends on the address:
+
+- For a host name, the cause may be a stale DNS record. Unless the other node advertises that very
+  address, this node only logs a warning and tries again.
+- For an IP address, the result is trusted. If the other node is a member, this node records that
+  the member has moved there. Otherwise this node rejects the handshake, and also stops if it
+  belongs to no cluster yet.
 
 ``peer_connections.py`` drives this module with asyncio; the simulator uses virtual time.
 """
@@ -51,11 +58,14 @@ ACCEPT_GRACE_SECONDS = 0.03
 FALLBACK_DIAL_SECONDS = 4.0
 WARNINGS_MAX = 256
 
+# The gRPC status codes with which a peer stream can end.
 REFUSED = "FAILED_PRECONDITION"
 NOT_EXPECTED = "PERMISSION_DENIED"
 MALFORMED = "INVALID_ARGUMENT"
 REPLACED = "ABORTED"
-"""The gRPC status codes with which a peer stream can end."""
+"""The gRPC status code with which a node closes a peer stream that it no longer needs: a newer
+stream has replaced it, the node is stopping, or the address led to the wrong peer.
+"""
 
 
 class RejectedByPeer(Exception):
@@ -104,7 +114,9 @@ class StreamDecision:
     removal: str = ""
     """The text that notifies the peer that it was removed from the cluster, if it was."""
     last_frame: bytes = b""
-    """A frame to send before closing. It carries a rejection by the node that dialled."""
+    """An encoded frame to send before closing the stream, or empty. If this node dialled the peer
+    and rejected its handshake, the frame gives the peer the reason.
+    """
 
 
 class PeerStream(QueuedStream[Packet]):
@@ -225,10 +237,13 @@ class PeerStreams:
         self._streams: dict[NodeId, PeerStream] = {}
         self._reported: set[NodeId] = set()
         self._moved: dict[NodeId, Contact] = {}
-        """Members found at an unexpected address. No two have the same address."""
+        """The new addresses of members that have moved, by node id. These addresses were learned in
+        handshakes and override the stored ones. No two entries have the same address.
+        """
         self._first_members: list[Contact] = []
-        """The members at the time this node joined, used until its catalog arrives. The members in
-        the bootstrap record may have been removed long ago.
+        """The addresses of the cluster's other members at the time this node joined. They are used
+        until this node has received the cluster's metadata, because the members that created the
+        cluster may have been removed long ago.
         """
         self.hellos: dict[NodeId, PeerHello] = {}
         """The latest handshake message of each node that has connected to this process."""
@@ -531,9 +546,11 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether the address in a peer's handshake message `hello` is already in this
-        node's list of peer addresses. An outdated entry, left by another node that used the
-        address, does not count.
+        """Return whether this node's list of peer addresses already contains the address in the
+        handshake message `hello`.
+
+        If the list assigns that address to a different node, return True only if that node is
+        connected and still advertises the address.
         """
         dialled = self._contacts.get(hello.address)
         if dialled is None or dialled.identity in (0, hello.identity):
@@ -565,13 +582,16 @@ class PeerStreams:
     # --- Rejections ---
 
     def _handle_removal_notice(self, peer: str, hello: PeerHello) -> None:
-        """Handle a notice that this node was removed from the cluster.
+        """Handle a peer's notice, in its handshake `hello`, that this node was removed from the
+        cluster.
 
-        One member's notice is enough, because the cluster decided the removal and the other members
-        known to this node may no longer exist.
+        If the peer is a member of this node's cluster, stop this node. Otherwise treat the notice
+        as an ordinary rejection of the handshake.
         """
         own = self._member.introduction()
         ours = own.bootstrap.cluster_id if own.bootstrap is not None else b""
+        # Do not wait for a second member to confirm the notice. The cluster has already decided the
+        # removal, and the other members that this node knows may no longer exist.
         if hello.cluster_id == ours and is_member(own, hello.identity, hello.name):
             self._warn_once("refused by peer", peer, hello.removal, hello.removal)
             self._expelled(hello.removal)
@@ -595,11 +615,11 @@ class PeerStreams:
     def _reject_dialled_peer(self, name: str, rejection: HandshakeRejected) -> None:
         """Log that this node connected to the peer `name` and rejected its handshake.
 
-        If this node has not joined a cluster yet, also stop the node, because retrying cannot
-        succeed. The exception is a NotExpected rejection, which is temporary.
+        Also stop this node if it has not joined a cluster yet and `rejection` is permanent.
         """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
+        # Only NotExpected is temporary. After any other rejection, retrying cannot succeed.
         if is_fresh and not isinstance(rejection, NotExpected):
             self._expelled(str(rejection))
 

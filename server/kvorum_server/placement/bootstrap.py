@@ -138,8 +138,10 @@ def ignored_settings(config: Config, bootstrap: Bootstrap) -> list[str]:
     """Return a warning for each cluster-wide option whose configured value does not take effect.
 
     `config` holds this node's values, and `bootstrap` holds the values that the cluster was created
-    with. A value in `config` is ignored if it differs from the cluster's value. A value in
-    `bootstrap` is reduced if it exceeds the option's maximum.
+    with. There is a warning in two cases:
+
+    - This node sets an option to a value that differs from the cluster's.
+    - The cluster's value exceeds the option's maximum, so the maximum is used instead.
 
     >>> ignored_settings(Config(leases_max=9), Bootstrap(settings={"leases_max": 2}))
     ['leases_max is 9, but this cluster was created with 2 and cannot change it']

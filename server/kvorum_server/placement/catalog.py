@@ -1,9 +1,14 @@
-"""The state machine of group 0: cluster members, placements, the feature level and accounts.
+"""The state machine of the *catalog*, the Raft group (group 0) that stores the cluster's metadata.
 
-The catalog starts from the bootstrap record and is changed by commands from operators and nodes.
-``roster.py`` and ``auth/accounts.py`` implement those changes; this module handles admission,
-apply, rows and queries. All commands are idempotent, so the catalog has no sessions and rejects
-commands that use one.
+The metadata consists of the members, the nodes assigned to each group, the feature level (the
+version of the data formats), and the users and roles. It starts with the members and settings that
+the cluster was created with. Commands from operators and nodes then change it.
+
+``roster.py`` and ``auth/accounts.py`` implement those changes. This module validates commands,
+applies log entries, writes the metadata to the storage engine and serves queries.
+
+All commands are idempotent, so retries need no deduplication. The catalog therefore has no client
+sessions, and rejects commands that use one.
 """
 
 import math
@@ -56,16 +61,22 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""How often an idle catalog with auth enabled appends an entry that records the time."""
+"""The interval, in milliseconds, at which the cluster's metadata group appends a no-op entry while
+it is idle and auth is enabled. The entry's timestamp saves the clock that is used to expire login
+tokens.
+"""
 
 BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest feature level that a cluster can take directly from its bootstrap record."""
+"""The lowest feature level (version of the data formats) at which a new cluster can start
+immediately. A cluster that is created with a lower level starts at a base level, and then raises it
+with a log entry.
+"""
 
 BACKUP_TIMES_LEVEL = 5
 """The lowest feature level at which the catalog stores the times of backups."""
 
 _NAMED = ("set_member", "add_member", "replace_member", "join_member")
-"""Commands that describe a node and therefore need its name and address."""
+"""The types of the commands that must include a node's name and address."""
 
 _USER_COMMANDS = frozenset(
     field.name
@@ -513,8 +524,8 @@ class CatalogMachine:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int = FEATURE_LEVEL
     ) -> Iterable[DeferredRequest]:
-        """Return no requests to other groups, because the catalog (the metadata group) takes no
-        part in transactions.
+        """Return an empty tuple, because the catalog (the metadata group) never sends requests to
+        other Raft groups. Partitions use this method to finish cross-partition transactions.
         """
         return ()
 

@@ -1,10 +1,15 @@
-"""Plans which partitions move next, by comparing their desired and actual nodes.
+"""Plans which replicas of partitions move to other nodes next.
 
-In a cluster with several partitions, the catalog leader runs the planner periodically. The ring
-gives the ideal nodes of a group (see ``ring.py``), the placement gives its assigned nodes, and the
-latest report gives its actual nodes. The planner returns a few commands that move placements
-towards the ring. Group leaders follow them (see ``reconcile.py``), and their reports allow the next
-commands.
+In a cluster with several partitions, the leader of the metadata group runs the planner
+periodically. The planner compares three sets of nodes for each partition:
+
+- The *targets* are the ideal nodes, computed by consistent hashing (see ``ring.py``).
+- The *placement* lists the nodes that the metadata currently assigns to the partition.
+- The *report* lists the actual members, as last reported by the partition's leader.
+
+The planner returns a few commands that change placements towards the targets. Each partition's
+leader then changes its members to match the placement (see ``reconcile.py``), and sends a new
+report. When the reports show that these moves are complete, the planner can start further moves.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -22,13 +27,14 @@ def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
     """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
-    They are ordered by node id.
+    They are ordered by node id, and do not include learners.
 
-    `able` are the nodes that are connected and have free disk space. Any other node is returned
-    with ``accepts=False`` or left out, so that it gets no new replicas.
+    `able` are the nodes that are connected and have free disk space. A node outside `able` is
+    included only if it already has replicas, and is marked to accept no new ones.
 
-    `lost` are the nodes that have been absent for too long. Lost, leaving and draining nodes are
-    left out, unless fewer than `replicas` nodes would remain.
+    A node is left out if an operator is removing or emptying it, or if it is in `lost` (absent for
+    too long). If fewer than `replicas` nodes would then remain, such nodes stay and keep their
+    replicas.
     """
     holders = {identity for group in _partitions(roster) for identity in _voters(group)}
     staying: list[RingNode] = []

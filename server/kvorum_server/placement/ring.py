@@ -1,8 +1,12 @@
 """Assigns partitions to nodes by consistent hashing, with weights, zones and bounded load.
 
-Every node has ``POINTS`` virtual nodes on a ring of 2^64 tokens, and each partition is located at
-its first token. Walking clockwise from there orders the nodes, and the first ones hold the
-replicas. Adding or removing a node leaves the order of the others unchanged, so few replicas move.
+The ring consists of the 2^64 possible hash values of keys, called *tokens*. Every node has
+``POINTS`` positions (virtual nodes) on the ring. Each partition covers a range of tokens, and its
+position is the start of that range.
+
+Walking clockwise from a partition's position orders the nodes, and the first ones hold the
+partition's replicas. Adding or removing a node leaves the order of the others unchanged, so few
+replicas move.
 """
 
 from bisect import bisect_left
@@ -20,7 +24,9 @@ from kvorum_server.types import GroupId, NodeId
 POINTS = 128
 
 LOAD_DIFFERENCE_MAX = 1.000001
-"""A replica moves only if two nodes' loads differ by more than this (1 plus rounding slack)."""
+"""The largest tolerated difference in load between two nodes, measured in replicas (or leaders)
+above each node's fair share. The value is slightly above 1 to allow for floating-point errors.
+"""
 
 _DIGEST = Struct(">8Q")
 
@@ -32,7 +38,11 @@ K = TypeVar("K")
 
 @dataclass(frozen=True, slots=True)
 class RingNode:
-    """A node on the consistent hashing ring. ``number`` determines its positions."""
+    """A node on the consistent hashing ring.
+
+    ``number`` is a small integer that the cluster assigns to each member. It is hashed to compute
+    the node's positions on the ring.
+    """
 
     identity: NodeId
     number: int
@@ -259,10 +269,8 @@ class _Layout:
     # --- Leaders ---
 
     def excess_of_leaders(self) -> dict[NodeId, float]:
-        """Return, for each node, how many more Raft groups it is assigned to lead than its fair
-        share.
-
-        For example, the result is 2 for a node that is assigned to lead 5 groups if its share is 3.
+        """Return each node's surplus of leaders: the number of Raft groups that it is assigned to
+        lead, minus its fair share. The surplus is negative for a node below its share.
         """
         led = dict.fromkeys(self._nodes, 0)
         for held in self.held.values():

@@ -1,6 +1,8 @@
-"""The catalog's tables of members and placements, and the rules for changing them.
+"""The cluster's member list, the nodes assigned to each Raft group, and the rules for changing
+both.
 
-Rows, apply and queries are in ``catalog.py``.
+These tables are part of the cluster's metadata. ``catalog.py`` stores them, applies log entries to
+them and serves queries about them.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,9 +30,12 @@ INITIAL_LEVEL = 1
 """The lowest feature level, which every release supports."""
 
 EXPECTED_FIRST_LEVEL = 2
-"""From this feature level on, removing a member that awaits its replacement only cancels that.
+"""The lowest feature level (version of the data formats) at which the replacement of a member can
+be cancelled without removing the member.
 
-Below it, the existing member is removed too.
+After ``kvorum member replace NAME``, the cluster waits for a new node of that name to join. From
+this level on, ``kvorum member remove NAME`` only ends that wait. At lower levels, it also removes
+the existing member.
 """
 
 MEMBERS_MAX = 64

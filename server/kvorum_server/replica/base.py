@@ -76,8 +76,9 @@ class ReplicaBase:
 
     @property
     def log_time(self) -> int:
-        """The current time on the Raft group's clock, in milliseconds. The leader writes this time
-        into log entries, and leases and sessions expire by it.
+        """The current time in milliseconds, on the clock that the group's leader uses to timestamp
+        log entries. This is not Unix time. The expiry times of leases and sessions refer to this
+        clock.
         """
         return self.consensus.log_time
 

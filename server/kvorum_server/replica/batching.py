@@ -1,10 +1,13 @@
-"""Admission and batching of client commands on the leader, before they enter the log.
+"""Validates client commands on the leader, and batches them into Raft log entries.
 
-Each command is parsed once, here. The leader keeps the parsed object for its own apply and copies
-the client's bytes into the entry, because encoded batches can be concatenated (see
-``command.proto``). A command that is malformed, has fields unknown at the feature level or exceeds
-a limit is rejected with a typed error. It never reaches the log, where every replica would have to
-handle it.
+The leader parses each command only once, here, and reuses the parsed object when it applies the
+entry. It normally does not need to encode the commands again either. Concatenated CommandBatch
+messages form a valid CommandBatch, so the entry is built by joining the bytes that the clients
+sent.
+
+A command is rejected with a typed error if it is malformed, exceeds a limit, or has fields that the
+cluster does not support yet. Such a command never reaches the log, where every replica would have
+to handle it.
 """
 
 from collections.abc import Callable, Iterable
@@ -52,8 +55,12 @@ FREEING_COMMANDS = frozenset(
         "forget",
     }
 )
-"""Commands that a node accepts even with a full disk: those that free space, sessions for the
-clients that send them, keep-alives (so that no lease is lost) and commands that end transactions.
+"""The types of the commands that a node accepts even if its disk is full:
+
+- Commands that free space.
+- Commands that open or close a session, because a client needs a session to delete keys.
+- Lease keep-alives, so that no lease is lost.
+- Commands that end transactions.
 """
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup"})
@@ -71,9 +78,11 @@ class Batch:
 
     submissions: list[Submission] = field(default_factory=list)
     operations: list[str] = field(default_factory=list)
-    """The command name of each submission, as in the schema."""
+    """The type of each command in the batch, such as ``"put"`` or ``"delete"``."""
     clients: list[tuple[int, list[int]]] = field(default_factory=list)
-    """(connection, ids) in the order of the submissions."""
+    """The senders of the batch's commands, as (connection id, request ids) pairs. The request ids
+    are in the same order as the commands.
+    """
     encoded: list[bytes] = field(default_factory=list)
     size: int = 0
     weight: int = 0
@@ -137,12 +146,15 @@ def admit(
     from_node: bool = False,
     authorizer: Authorizer | None = None,
 ) -> Admitted:
-    """Parse and validate the encoded CommandBatch `commands`. `ids` holds their request ids.
+    """Parse and validate the encoded CommandBatch `commands`. Return the accepted commands, and an
+    error for each rejected one.
 
     Args:
+        ids: The request id of each command.
         disk_full_reason: If set, only ``FREEING_COMMANDS`` and transactions that store nothing are
             accepted. Other commands are rejected with this message.
-        level: The feature level of the entry that will contain the commands.
+        level: The cluster's feature level (the version of its data formats). It determines which
+            newer features, such as request ids, the commands may use.
         from_node: Whether the sender is another node instead of a client.
         authorizer: Checks the requesting user's permissions, if auth is enabled.
     """
