@@ -193,16 +193,16 @@ def _decode_entry(proto: peer_pb2.Entry) -> Entry:
     return Entry(proto.index, proto.term, kind, proto.stamp, proto.level, proto.payload)
 
 
-def _rows(fields: list[Any], newer: Any) -> Iterator[Any]:
+def _rows(fields: list[Any], optional: Any) -> Iterator[Any]:
     """Convert a batch of heartbeats from one list per field to one tuple per heartbeat. Raise
     MalformedFrame if the lists differ in length.
 
-    `fields` holds the lists of the required fields. `newer` is the list of one more field, which
+    `fields` holds the lists of the required fields. `optional` is the list of one more field, which
     older releases do not send. Its value comes last in each tuple, and is 0 if the list is empty.
     """
     columns: list[list[int]] = [field[:] for field in fields]
     count = len(columns[0])
-    columns.append(newer[:] or [0] * count)
+    columns.append(optional[:] or [0] * count)
     if any(len(column) != count for column in columns):
         raise MalformedFrame(
             "the peer sent a malformed heartbeat batch: its lists must have one item for each "
