@@ -267,8 +267,8 @@ class RowCheck:
     def _large(self, rest: bytes, version: bytes) -> None:
         if self._engine.get(self._current_prefix + rest) != version[:SUMMARY_BYTES]:
             raise InvalidRow(
-                "the database is corrupt: a large value is stored for a key, but that key does "
-                "not exist or has a different revision, so no key refers to this row"
+                "the database is corrupt: found a large value that belongs to no key; the key that "
+                "it was written for is missing or has a different revision"
             )
 
     def _complete(self, escaped: bytes, row: bytes) -> bytes:
@@ -291,7 +291,7 @@ class RowCheck:
             return
         if self._event_at(mod, chunk, offset) != (rest, version):
             raise InvalidRow(
-                "the database is corrupt: the key in this row was last modified at revision "
+                "the database is corrupt: a stored key was last modified at revision "
                 f"{mod}, but the change event of that revision is missing or has a different key "
                 "or value"
             )
@@ -521,9 +521,9 @@ class RowCheck:
         # The length of a period is an option that `verify` does not know. It is at least 1 ms.
         if period > self._meta_row().stamp:
             raise InvalidRow(
-                "the database is corrupt: the cached result of a client request is dated at least "
-                f"{period} ms, which is later than the timestamp of the last applied log entry "
-                f"({self._meta_row().stamp} ms)"
+                "the database is corrupt: the cached result of a client request has a timestamp "
+                f"in the future: its timestamp is {period} ms or later, but the last applied log "
+                f"entry has the timestamp {self._meta_row().stamp} ms"
             )
         _parsed(Result, row[DIGEST_BYTES:])
 

@@ -38,7 +38,10 @@ def stopped_node(data: Path) -> Iterator[tuple[FileDisk, LogCheck]]:
         for file in check.files:
             file.file.close()
         if findings.kept:
-            raise ToolError(f"the log is damaged: {findings.kept[0].line()}; nothing was changed")
+            raise ToolError(
+                f"the write-ahead log is corrupt: {findings.kept[0].line()}; nothing was changed; "
+                "run `kvorum-server verify` for details, then use another node or restore a backup"
+            )
         if not check.files:
             raise ConfigError(
                 f"{disk.path} contains no write-ahead log files, so no node was ever started with "

@@ -302,7 +302,7 @@ def test_corrupt_or_unbootstrapped_directory_is_rejected(tmp_path: Path) -> None
     path.write_bytes(content)
     with pytest.raises(ToolError, match=r"is damaged \(log/0+1\.wal at byte \d+: .*choose anoth"):
         recovered(damaged)
-    with pytest.raises(ToolError, match=r"the log is damaged: log/.*nothing was changed"):
+    with pytest.raises(ToolError, match=r"write-ahead log is corrupt: log/.*nothing was changed"):
         skip_entry(damaged, EntryName(GROUP, 1, 1))
     assert path.read_bytes() == content
     with pytest.raises(ConfigError, match="it has no log/"):
