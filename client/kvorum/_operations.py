@@ -29,11 +29,15 @@ TO_THE_END = b"\x00"
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 UINT32_MAX = (1 << 32) - 1
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
-"""A value that can be incremented, unless it exceeds 64 bits."""
+"""The regular expression for a decimal integer in the format that `increment` accepts. It does not
+check that the number fits into 64 bits.
+"""
 
 TXN_DEPTH_MAX = 32
-"""The client's nesting limit. Nodes enforce their own (`transaction_depth_max`), but a much deeper
-message cannot be parsed, which would also fail the other requests in its frame.
+"""The maximum depth to which the client lets txns be nested inside txns.
+
+Nodes have their own limit, `transaction_depth_max`. The client checks too, because a node cannot
+even parse a very deeply nested txn. All requests that were sent in the same frame would then fail.
 """
 REQUEST_BYTES_MAX = 2 << 20
 """The maximum request size that nodes accept."""

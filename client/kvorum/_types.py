@@ -592,15 +592,21 @@ class GroupStatus:
     sessions: int
     leases: int
     lag: int
-    """The received, committed entries that are not applied yet. See also `NodeStatus.lags`."""
+    """The number of committed log entries that this replica has received but not applied yet. See
+    also `NodeStatus.lags`.
+    """
     rebuilding: bool = False
     """The replica lost its state and is restoring it from the leader's snapshot."""
     comparison: str = ""
-    """The result of the latest state comparison, in one line. Reported by leaders only."""
+    """A one-line summary of the latest consistency check, which compares the data of the group's
+    replicas. Only leaders report it.
+    """
     differs: bool = False
-    """The latest comparison found replicas with different states."""
+    """Whether the latest consistency check found replicas of this group whose data differs."""
     compared_index: int = 0
-    """The last log index at which a quorum had equal states; 0 if none. Leaders only."""
+    """The latest log index at which a consistency check found identical data on a quorum of the
+    replicas, or 0 if there is none. Only leaders report it.
+    """
     compared_log_time_ms: int = 0
     waiting: str = ""
     """What a membership change is waiting for; empty if none is in progress. Leaders only."""
@@ -772,14 +778,17 @@ class NodeStatus:
     clock_steps: int = 0
     """The number of times that the clock was stepped since the node started."""
     certificate_ends: float = 0.0
+    """The Unix time at which the node's TLS certificate expires; 0 without TLS."""
     ca_ends: float = 0.0
-    """The Unix time at which the CA expires (`certificate_ends`: the node's certificate); 0 without
-    TLS.
-    """
+    """The Unix time at which the certificate of the node's CA expires; 0 without TLS."""
+    # Nodes before release 0.3.0 leave all of the remaining fields unset.
     certificate_begins: float = 0.0
+    """The Unix time at which the node's TLS certificate became valid; 0 without TLS, and before
+    release 0.3.0.
+    """
     ca_begins: float = 0.0
-    """The Unix time at which the CA became valid (`certificate_begins`: the node's certificate).
-    These and the following fields are unset before release 0.3.0.
+    """The Unix time at which the certificate of the node's CA became valid; 0 without TLS, and
+    before release 0.3.0.
     """
     certificate_serial: str = ""
     accepts_plaintext: bool = False
@@ -787,7 +796,9 @@ class NodeStatus:
     administrators: int = 0
     """The number of users with the capability `users`."""
     etcd_tag: str | None = None
-    """The node's option `etcd_tag`, or None if its release does not serve etcd's API."""
+    """The hash tag under which the node's etcd API stores its keys, as `{TAG}KEY`, so that they are
+    all in one partition. Empty if no tag is configured. None if the node's release has no etcd API.
+    """
     storage_quota_bytes: int = 0
     """The node's option `storage_quota_bytes`; 0 if it has no storage quota."""
     storage_used_bytes: int = 0

@@ -1,11 +1,14 @@
-"""The client side of exactly-once writes: session sequences and their acknowledgement.
+"""The client side of exactly-once writes.
 
-A session belongs to one client and one group. A command gets the next sequence when it is first
-sent and keeps it for every retry, so the group returns the stored result for a duplicate.
-`acknowledged_below` tells the group which results it can discard. This includes abandoned commands,
-whose delayed copies can then no longer be applied.
+A client has one session with each Raft group that it writes to. A command gets the session's next
+sequence number when it is first sent, and keeps that number for every retry. The group stores each
+result under that number, so it answers a duplicate without applying the command again.
 
-`now` is a monotonic time in seconds.
+Each command also carries the number `acknowledged_below`. The group can discard the results of all
+commands with lower numbers. A command that the client has abandoned counts as acknowledged too, so
+the group rejects a delayed copy of that command.
+
+In all methods, `now` is a monotonic time in seconds.
 """
 
 
@@ -33,7 +36,9 @@ class ClientSession:
         assert window > 0, "a session without a window could send nothing"
         self.identifier = identifier
         self.principal = principal
-        """The number of the session's user. Setting it here saves the nodes from adding it."""
+        """The numeric id of the authenticated user. The client writes this id into each command of
+        the session, so that the receiving node does not have to modify the command.
+        """
         self.used_at = now
         self.expired = False
         self._idle = idle_ms / 1000

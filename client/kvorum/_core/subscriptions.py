@@ -46,18 +46,29 @@ class Reader:
         """Converts a message to an `Event`."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
-        """Each entry also has the event's feed and size."""
+        """The received events that have not been moved to the `taken` queue yet, oldest first. Each
+        entry is (the per-partition subscription that received the event, the event, its size in
+        bytes).
+        """
         self.taken: deque[tuple[Feed, Event]] = deque()
-        """The events already handed to the consumer, which precede `events`."""
+        """The events that the application will read next, each paired with the per-partition
+        subscription that received it. Unlike `events`, this queue can be read from another thread.
+        """
         self.last_feed: Feed | None = None
-        """The feed of the last event read, until the next one is requested."""
+        """The per-partition subscription that delivered the event which the application is now
+        processing. It is reset to None when the application asks for the next event.
+        """
         self.size_bytes = 0
         self.is_slow = False
-        """Whether the buffer is full, so that the feeds were removed from their streams."""
+        """Whether the watch is paused because too many events are unread. While the watch is
+        paused, nodes send it no events.
+        """
         self.error: KvorumError | None = None
         """The error to raise after the buffered events."""
         self.wanted: Promise | None = None
-        """Settled when there are events to read or the watch has ended."""
+        """The future that a task awaits until the watch has events or has ended. None if no task is
+        waiting.
+        """
 
     def read(self) -> Event | None:
         """Remove and return the next watch event in `self.taken`, the queue of events that are
@@ -123,9 +134,13 @@ class Feed:
         self.carrier: NodeFeeds | None = None
         self.number = 0
         self.skip = 0
-        """The number of events of `revision` that the stream will send again."""
+        """The number of incoming events to discard as duplicates. When a watch resumes, the node
+        sends all events of `revision`, including those that the client already has.
+        """
         self.received_at = now
-        """When a node that serves this feed last sent a frame."""
+        """The event loop time at which the client last received a message from the node that serves
+        this watch subscription.
+        """
 
     def receive(self, messages: Sequence[WatchEvent]) -> None:
         """Buffer the watch events in `messages` until the application reads them.
@@ -238,13 +253,14 @@ class NodeFeeds:
 
     def record_progress(self, notification: WatchProgress) -> None:
         """Store a watch progress notification from this node, and wake the tasks that wait for one.
+
         The notification reports that the node has sent all events of one Raft group up to some
         revision.
-
-        The revision can decrease after a new watch has started at an old revision.
         """
         last = self.progress.get(notification.group)
         if last is not None and notification.revision < last.revision:
+            # The reported revision can decrease after a new watch has started at an old revision.
+            # Apply the previous, higher revision to the existing watches before it is replaced.
             for feed in self.feeds.values():
                 self.apply_progress(feed)
         self.progress[notification.group] = notification

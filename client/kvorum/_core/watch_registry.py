@@ -1,11 +1,19 @@
-"""Assign the watches of a client to nodes. No I/O.
+"""Decide which nodes serve the watches of a client. This module does no I/O.
 
-A feed (see `subscriptions`) is in exactly one state: on a stream, waiting for a stream, paused for
-a slow reader, or ended. Any node that holds the group can serve it. Other nodes are tried if none
-of those is available, because the table may be outdated. The shell drives this object like the
-dispatcher.
+A watch has one subscription for each Raft group that stores keys of its range. Such a subscription
+is called a feed. The client opens at most one watch stream to each node, and a stream can carry
+many feeds. A feed is always in exactly one of these states:
 
-`now` is a monotonic time in seconds, and `jitter` returns numbers in [0, 1).
+- assigned to a stream;
+- waiting to be assigned to a stream;
+- paused, because the application reads events too slowly;
+- ended.
+
+Any node that has a replica of a group can serve the feeds of that group. If no such node is
+available, the client tries the other nodes, because its routing table may be outdated.
+
+`_io.pump` does the network I/O and calls the methods of `WatchRegistry`. In those methods, `now` is
+a monotonic time in seconds. The function `jitter` returns random numbers in [0, 1).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -27,35 +35,48 @@ from kvorum_proto.kv_pb2 import (
 )
 
 FEEDS_MAX = 10_000
-"""The maximum number of feeds per client, which equals the nodes' limit per stream."""
+"""The maximum number of watch subscriptions per client. A watch has one subscription for each
+partition that it covers. Nodes enforce the same limit on each stream.
+"""
 FEEDS_PER_STREAM = 100
-"""The number of feeds on a stream before another node is used, because a stream costs more than a
-feed. A balancing client uses 1, so each feed goes to the node with the fewest.
+"""The number of watch subscriptions that the client assigns to one node before it uses another
+node. Each further node needs its own stream, which costs more than a subscription.
+
+A client with load balancing enabled uses 1 instead, which spreads the subscriptions evenly.
 """
 READER_BYTES_MAX = 1 << 20
-"""The buffer limit of one reader. Above it, the reader's feeds are paused until most of the buffer
-has been read.
+"""The limit on the unread events of one watch, in bytes. A watch that exceeds the limit is paused
+until the application has read most of its events.
 """
 UNREAD_BYTES_MAX = 64 << 20
-"""The buffer limit of all readers together. Above it, any reader that receives more is paused."""
+"""The limit on the unread events of all watches of a client together, in bytes. While the limit is
+exceeded, each watch that receives another event is paused.
+"""
 
 QUIET_SECONDS = 2.0
 """The idle time before requesting a progress notification, and the time allowed for the response.
 This distinguishes an idle range from a stopped process or a dead network.
 """
 OPENING_SECONDS = 0.250
-"""If a node's hello takes longer, other nodes are preferred."""
+"""How long a watch stream to a node may take to open before the client prefers other nodes for its
+watches.
+"""
 AVOID_SECONDS = 5.0
-"""How long to avoid a node after its stream broke or it rejected a group."""
+"""How long the client avoids sending watches to a node after its watch stream broke.
+
+If a node rejects a watch request, the client avoids it for a random fraction of this time.
+"""
 IDLE_STREAM_SECONDS = 30.0
 """How long an unused stream stays open for the next watch."""
 ASSIGN_SECONDS = 0.050
-"""The interval between attempts to assign waiting feeds."""
+"""The interval between attempts to find a node for the watches that no node is serving."""
 
 RETRYABLE_CODES = frozenset(
     (wire.WRONG_GROUP, wire.NOT_LEADER, wire.BUSY, wire.UNAVAILABLE, wire.DISK_FULL, wire.TOO_STALE)
 )
-"""The errors after which another node can resume a feed."""
+"""The error codes that do not end a watch. After such an error, the client resumes the watch,
+usually on another node.
+"""
 
 
 class WatchRegistry:
@@ -74,7 +95,9 @@ class WatchRegistry:
         self._streams: dict[str, NodeFeeds] = {}
         self._readers: dict[Reader, None] = {}
         self._waiting: dict[int, dict[Feed, None]] = {}
-        """The feeds that wait to be assigned to a node, by group."""
+        """The watch subscriptions that no node serves yet, by Raft group. Each inner dict is used
+        as an ordered set.
+        """
         self._feeds = 0
         self._unread_bytes = 0
         self._assigned_at = 0.0
@@ -128,9 +151,10 @@ class WatchRegistry:
             self.end(reader, error)
 
     def take(self, reader: Reader, count: int) -> bool:
-        """Move up to `count` events from a watch's buffer to the queue that `reader.read()` uses.
+        """Make up to `count` received events of a watch available to the application. Return False
+        if there were no such events.
 
-        Return False if the buffer, `reader.events`, was empty.
+        `reader` is the watch's event buffer. The caller then gets the events with `reader.read()`.
         """
         if not reader.events:
             return False

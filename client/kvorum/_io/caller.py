@@ -1,7 +1,8 @@
-"""Send requests and wait for responses; the layer below all client methods.
+"""Send requests to the cluster and wait for the responses. The client's methods build on this.
 
-Any wait can be cancelled. The call is then abandoned, and the session's next command tells the
-cluster to discard its result.
+A task can be cancelled while it waits for a response. The client then stops retrying that request.
+If the request was a write, the cluster may have stored its result in order to detect retries. A
+later write of the client tells the cluster to discard that stored result.
 """
 
 import asyncio
@@ -29,12 +30,16 @@ from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_proto.net.endpoints import Endpoint
 
 STEP_CALLS_MAX = 16_384
-"""The maximum number of calls that a bulk method has in flight. Nodes accept no more."""
+"""The maximum number of requests that a bulk method such as `put_many` sends concurrently. It
+equals the default limit of a node on requests in flight, `pending_commands_max`.
+"""
 
 BACK_OFF_SECONDS = 0.002
 BACK_OFF_DOUBLINGS_MAX = 8
-"""The first delays are shorter than one attempt, so a client that lost by chance retries quickly.
-The longest, half a second, spreads out many clients that contend for one key.
+"""How many times the delay before retrying a conflicting update can double.
+
+The delay starts very short, so that an occasional conflict costs little time. It grows to at most
+half a second, which spreads out the retries of many clients that update the same key.
 """
 
 K = TypeVar("K")
@@ -49,7 +54,9 @@ class Caller:
     """
 
     name_prefix = b""
-    """The prefix of all recipe names: the client's namespace, if it has one."""
+    """The prefix that is added to the names of locks, queues and similar objects. It is the
+    client's namespace, or empty if the client has none.
+    """
     span_target: SpanTarget | None = None
     """The database that this client's OpenTelemetry spans describe, or None for no spans."""
 

@@ -3,7 +3,9 @@
 import asyncio
 
 COMMIT_SHARE_MIN, COMMIT_SHARE_MAX = 0.05, 0.25
-"""Bounds of the share of the timeout that must remain for a retry to be committed."""
+"""The lower and upper bound on the time that is set aside for retrying a commit, as fractions of
+the timeout. Between these bounds, the time is estimated from the duration of earlier attempts.
+"""
 
 
 class CommitBudget:
@@ -27,7 +29,9 @@ class CommitBudget:
 
     @property
     def last_start(self) -> float:
-        """The latest event loop time at which a commit can start and still meet the deadline."""
+        """The latest event loop time at which a transaction can start another commit attempt and
+        expect to finish before its deadline.
+        """
         if self._commit_seconds is None:
             return self.deadline
         # A rejected commit may have ended after the first of its two rounds.

@@ -51,8 +51,9 @@ class Connections:
         _all.add(self)
 
     def pump(self) -> Pump[ServerFrame]:
-        """Return the object that performs the network I/O for requests, created on first use. Raise
-        `ClientClosed` if it does not exist and the client can no longer be used.
+        """Return the object that performs the network I/O for requests. The first call creates it.
+
+        Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
         """
         self._leave_closed_loop()
         pump = self._pump
@@ -66,8 +67,9 @@ class Connections:
         return pump
 
     def watch_pump(self) -> Pump[WatchedFrame]:
-        """Return the object that performs the network I/O for watches, created on first use. Raise
-        `ClientClosed` if it does not exist and the client can no longer be used.
+        """Return the object that performs the network I/O for watches. The first call creates it.
+
+        Raise `ClientClosed` if the client has been closed, or was inherited through a fork.
         """
         self._leave_closed_loop()
         pump = self._watch_pump

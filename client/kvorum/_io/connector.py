@@ -98,17 +98,20 @@ class Connector:
             raise
 
     async def look_up(self, name: DnsName, resolve: LookUp) -> Answer:
-        """Resolve `name`, and record the TLS server names to accept for each resulting address.
+        """Resolve the DNS name `name`, and return the answer.
 
-        The names are needed because a node's certificate might not list its IP address. `name`
-        itself is always accepted, without SRV labels such as ``_tcp``. An SRV target is accepted
-        only if a CA file is configured. With public CAs, an attacker could forge the DNS response
-        and present a valid certificate for the forged target.
+        For each resulting address, also record the host names that the node's TLS certificate may
+        have. The client needs these names because a certificate might not list the node's IP
+        address.
         """
         answer = await resolve(name)
+        # The configured name is always accepted. Its SRV labels, such as "_tcp", are removed.
         written = ".".join(part for part in name.name.split(".") if part and part[0] != "_")
         has_own_ca = self._tls is not None and bool(self._tls.files.ca)
         for record in answer.records if self._tls is not None else ():
+            # Accept the target of an SRV record only if a CA file is configured. Otherwise the
+            # client trusts the public CAs, so an attacker could forge the DNS response and present
+            # a valid certificate for the forged target.
             names = (record.target if has_own_ca else "", written)
             self._names[record.address] = tuple(name for name in names if name)
         return answer

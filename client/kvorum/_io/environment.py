@@ -1,8 +1,9 @@
-"""The injectable dependencies of a client: streams, DNS, randomness and the lease clock.
+"""The replaceable dependencies of a client: network streams, DNS, randomness and the lease clock.
 
-A simulator that supplies them runs the unmodified library deterministically, including the recipes.
-This requires that no code above `pump` gets time, randomness or connections elsewhere. The operator
-calls to single nodes (status, backup) are exempt.
+A simulator supplies its own versions, so that it can run the unmodified client library
+deterministically. The library must therefore get its connections, random numbers and time only from
+`Environment` or from the event loop. Administrative requests to one specific node, such as status
+and backup, are exempt from this rule.
 """
 
 import dataclasses
@@ -41,7 +42,9 @@ class Environment:
 
     connect: Connect = Stream
     dial: Dial = dial
-    """Opens streams for calls to single nodes."""
+    """The function that opens a stream for an administrative request to one specific node, such as
+    a status or backup request.
+    """
     look_up: LookUp = resolve_name
     randomness: random.Random = field(default_factory=random.SystemRandom)
     """Unique ids come from this generator, so it must not repeat its numbers in forked processes.

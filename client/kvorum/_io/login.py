@@ -1,11 +1,14 @@
-"""Exchange a password for the token that a client presents on every connection.
+"""Exchange a password for the login token that a client presents on every connection.
 
-One login serves all connections to all nodes, including reconnections. The token is renewed after
-half of its lifetime. A connection waits only briefly for a login at another node and then logs in
-at its own, so a dead or stalled node blocks no other connection.
+A token from one node is valid at all nodes, so one login serves all connections and reconnections.
+The token is renewed after half of its lifetime.
 
-A client that names a user and has no token sends a claim instead (see `user_claim.py` in
-`kvorum_proto`).
+Suppose that the client is connecting to node B while a login at node A is in flight. The client
+waits briefly for the token from A, and then also logs in at B. A dead or stalled node therefore
+does not block the connections to other nodes.
+
+A client can have a user name but no token, for example if it authenticates with a TLS certificate.
+Such a client sends its encoded user name in place of the token (see `kvorum_proto.user_claim`).
 """
 
 import asyncio
@@ -39,7 +42,10 @@ UNIMPLEMENTED = "UNIMPLEMENTED"
 """The status of a call to a node whose release does not have the method."""
 LOGIN_SECONDS_MAX = 5.0
 OTHER_LOGIN_SECONDS_MAX = 0.5
-"""How long a connection waits for logins at other nodes: a few password checks."""
+"""How long a new connection waits for the token from a login that is already in flight at another
+node. After that, the connection starts a separate login. A node can verify a few passwords in this
+time.
+"""
 
 DialPlain = Callable[[str, str], Awaitable[Dialled]]
 
@@ -63,9 +69,13 @@ class Login:
         self._token = token
         self._renew_at = self._ends_at = float("inf") if token else 0.0
         self._expects_token = password is not None
-        """Whether a login at another node is worth waiting for."""
+        """Whether a login is expected to return a token. False if the client has no password, or if
+        the last login showed that the node issues no tokens.
+        """
         self._logins: dict[str, asyncio.Task[str | None]] = {}
-        """The logins in flight by address. The first one that gets a token cancels the others."""
+        """The login tasks, by node address. Several can run concurrently if a node is slow to
+        respond. The first task that gets a token cancels the others.
+        """
 
     async def token(self, address: str, dial: DialPlain) -> str:
         """Return the login token for a connection to `address`, and log in first if necessary.
@@ -86,12 +96,12 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Start a login at the node at `address`, or share a login that is already in flight. Wait
-        until any login of this client finishes.
+        """Wait until one of this client's logins finishes. If necessary, first start a login at the
+        node at `address`.
 
-        Usually return None, and the caller must then check whether a token has been stored. If the
-        node at `address` issues no token, for example because auth is disabled, return the
-        credentials to send instead.
+        If that node issues no tokens, for example because auth is disabled, return the string to
+        send in place of a token. Otherwise return None. None does not mean success: the caller must
+        check whether the client now has a token.
 
         Raise `StreamBroken` if the login at `address` failed, or if any node rejected the password.
         """

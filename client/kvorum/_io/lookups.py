@@ -1,7 +1,9 @@
-"""Run a client's DNS lookups, one task per name, and pass the results to the directory.
+"""Run a client's DNS lookups, with one asyncio task per name.
 
-`_core.resolution` decides which names are due and how results are used. `on_answer` is called after
-every lookup; after a failure the previous addresses remain in use.
+The results update the client's list of node addresses. After a failed lookup, the previous
+addresses remain in use. The callback `on_answer` is called after every lookup, even a failed one.
+
+The module `_core.resolution` decides when each name is looked up and how the results are used.
 """
 
 import asyncio

@@ -1,12 +1,17 @@
-"""The event loop thread that runs the calls of a blocking client.
+"""The background thread whose event loop runs the methods of the blocking client.
 
-A signal handler can raise in the waiting thread between any two calls, even when the result is
-ready (Ctrl-C, an alarm, a task queue's soft time limit). Every step of a `LoopCall` is therefore
-idempotent.
+The application's thread submits a coroutine to this event loop and waits for the result. A
+`LoopCall` object represents one such submission.
 
-There are no locks, because a signal handler may use the client that it interrupted. Work reaches
-the loop through a private queue and socket, because `call_soon_threadsafe` would swallow a
-`TimeoutError` raised by a handler.
+A signal handler can raise an exception in the application's thread at almost any point, even when
+the result is already available. Examples are Ctrl-C, an alarm and a task queue's soft time limit.
+The thread then cannot know whether its last request to start or abandon a `LoopCall` was delivered.
+These requests are therefore idempotent, so that they are safe to repeat.
+
+This module uses no locks, because a signal handler may use the client that it interrupted, which
+would deadlock. Work reaches the event loop through a private queue and socket.
+`call_soon_threadsafe` is not used, because it would swallow a `TimeoutError` that a signal handler
+raises.
 """
 
 import asyncio
@@ -29,8 +34,10 @@ from kvorum._io.connections import Connections
 T = TypeVar("T")
 
 WAIT_SECONDS = 0.5
-"""The longest single wait. A signal that arrives just before a wait does not interrupt it, and on
-Windows no signal does.
+"""The interval at which a thread wakes up while it waits for a result of the blocking client.
+
+Waking up lets Python run pending signal handlers. This is needed because a signal does not
+interrupt a wait on Windows, nor on any system if the signal arrives just before the wait.
 """
 WAKES_MAX = 4096
 
@@ -53,12 +60,17 @@ class LoopCall(Generic[T]):
         self.is_over = False
         self.has_failed = False
         self.is_settled = False
-        """Set after `abandon`, once nothing is running or held."""
+        """Whether the cleanup after an interrupted client method has finished. The cleanup cancels
+        the method's coroutine, or undoes its effect, for example by releasing a lock.
+        """
         self._work = work
         self._undo = undo
         self._context = contextvars.copy_context()
         self._callbacks: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        """Callbacks for the waiting thread to run. None makes it check for completion."""
+        """The queue of callbacks that the application's thread runs while it waits for a client
+        method. A None item only wakes that thread, so that it checks whether the method has
+        finished.
+        """
         self._task: asyncio.Task[T] | None = None
         self._is_abandoned = False
 
@@ -228,7 +240,9 @@ class LoopThread:
         self._closing = asyncio.Event()
         self._is_closed = False
         self._has_ended = False
-        """Replaces `is_alive()`, which reports a live thread as dead if a signal interrupts it."""
+        """Whether the event loop's thread has finished. `Thread.is_alive()` is not used, because it
+        can report a live thread as dead after a signal has interrupted a call to it.
+        """
         self._thread = threading.Thread(target=self._serve, name="kvorum client", daemon=True)
         self._thread.start()
 

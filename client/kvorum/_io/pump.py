@@ -1,10 +1,16 @@
-"""The asyncio shell that connects a sans-I/O core to sockets and the clock.
+"""Perform the network I/O and run the timers for the client's protocol state machines.
 
-A core decides what to send where: `_core.dispatch` for calls and `_core.watch_registry` for
-watches. Code that changes a core calls `flush_soon`. One callback at the end of the loop iteration
-then sends everything, so concurrent calls share a frame. Each open link has a reader task and a
-writer task, which stay idle if the connection can transfer frames directly. A pump has one timer
-and belongs to the event loop that created it.
+The state machines decide what to send to which node, and do no I/O themselves. This module calls
+them "cores". There are two: `_core.dispatch` for requests and `_core.watch_registry` for watches. A
+`Pump` object does the I/O for one core. It has one timer, and belongs to the event loop that
+created it.
+
+Code that changes the state of a core must call `Pump.flush_soon`. All pending messages are then
+sent at the end of the event loop iteration, so that concurrent requests share a frame.
+
+Each open stream to a node has a reader task and a writer task. Some transports can deliver frames
+through a callback and send frames without awaiting. With such a transport, the two tasks are
+normally idle.
 """
 
 import asyncio
@@ -34,12 +40,15 @@ from kvorum_proto.wire.stream import StreamBroken
 WIRE_VERSION = 1
 OPENING_SECONDS = 2.0
 OUTBOX_BYTES_MAX = 4 << 20
-"""A link with more unwritten bytes is congested. Further requests wait in the core, where their
-deadlines are enforced.
+"""The limit on the bytes that are queued for writing to one node. While the limit is exceeded, the
+client holds back further requests to that node. Those requests can still time out.
 """
 HEAD_START_CALLS = 128
-"""This many calls for one group are sent before the end of the loop iteration, so that the leader
-works while the program creates more. Otherwise each side would be idle half of the time.
+"""The number of queued requests for one Raft group at which the client sends them immediately,
+instead of at the end of the event loop iteration.
+
+The leader can then process these requests while the application creates more. Otherwise the leader
+and the client would each be idle half of the time.
 """
 STALL_SECONDS = 0.25
 """A callback that runs this late means that the event loop was stalled."""
@@ -109,16 +118,17 @@ class Core(Protocol[Frame_contra]):
 
 
 class FrameQueue:
-    """The queue of frames that wait to be written to one stream. When too much is queued, it sets
-    `link.congested`, so that the client stops sending new requests to that node.
+    """The queue of frames that wait to be written to the stream to one node.
 
-    Frames wait for the writer task, unless `connection` can send them immediately.
+    When too many bytes are queued, it marks the node as congested, so that the client stops sending
+    new requests to that node.
     """
 
     __slots__ = ("_connection", "_frames", "_link", "_size", "_wanted")
 
     def __init__(self, link: Link, connection: DirectStream | None = None) -> None:
         self._link = link
+        # If this is not None, `put` can send a frame through it without the writer task.
         self._connection = connection
         self._frames: deque[bytes] = deque()
         self._size = 0
@@ -161,11 +171,10 @@ class FrameQueue:
 
 
 class Pump(Generic[Frame]):
-    """Performs the I/O for `core`, a protocol state machine that does none itself. It opens streams
-    with `connect`, passes received frames to `core`, writes the frames that `core` returns, and
-    runs its timers.
+    """Performs the I/O for `core`, a protocol state machine that does none itself.
 
-    `frame` is the message type that nodes send. DNS names are resolved while the core is active.
+    It opens streams to nodes with `connect`, passes received frames to `core`, writes the frames
+    that `core` returns, and runs the timers of `core`. `frame` is the message type that nodes send.
     """
 
     def __init__(
@@ -258,6 +267,7 @@ class Pump(Generic[Frame]):
             self._tasks[task] = link
             task.add_done_callback(self._tasks.pop)
         if self._lookups is not None:
+            # DNS lookups have no timer of their own, so they start only during a flush.
             self._lookups.begin()
         self._set_timer()
 

@@ -64,13 +64,13 @@ class SpanTarget:
 def traced(prefix: str, caller: str, /, **names: str | None) -> Callable[[C], C]:
     """Return a class decorator that adds an OpenTelemetry span to each public coroutine method.
 
-    A span's operation name is `prefix` followed by the method name. `caller` is the attribute path
-    from an instance to its `Caller` object, such as "_client.caller". That object supplies the
-    information about the cluster that the spans record.
-
-    Each keyword in `names` is a method name. Its value is the operation name to use, or None to
-    disable tracing for that method. A method that is given an operation name must be a coroutine
-    method or return a `Paged` iterator.
+    Args:
+        prefix: The text that precedes the method's name in the span's operation name.
+        caller: The dotted path of the attribute that sends an instance's requests, such as
+            "_client.caller". That attribute supplies the cluster details for the spans.
+        **names: Overrides for single methods. For example, `_finish="queue.acknowledge"` traces
+            `_finish` under that name, and `close=None` leaves `close` untraced. A method that is
+            traced this way must be a coroutine method or return a `Paged` iterator.
     """
 
     def decorate(cls: C) -> C:

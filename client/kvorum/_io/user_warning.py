@@ -1,4 +1,7 @@
-"""Warnings that point to the application's line, from both clients."""
+"""Issue warnings that show the source line at which the application called the SDK.
+
+This works for both the asyncio client and the blocking client.
+"""
 
 import sys
 import warnings

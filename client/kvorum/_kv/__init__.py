@@ -1,1 +1,1 @@
-"""Keys, watches and leases, on which recipes and transactions are built."""
+"""The client's support for keys, watches and leases. Locks, queues and transactions build on it."""

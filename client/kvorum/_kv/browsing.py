@@ -20,7 +20,9 @@ PAGE_ITEMS_MIN = 32
 PAGE_ITEMS_MAX = 1000
 POLL_SECONDS = 0.01
 HISTORY_ATTEMPTS = 3
-"""How often `history` starts, if compaction discards the revisions that it is reading."""
+"""The maximum number of attempts that `history` makes. An attempt fails if compaction discards the
+revisions that it is reading.
+"""
 
 
 class BrowsingMethods(KeyValue):

@@ -1,4 +1,4 @@
-"""The result of methods that handle many keys."""
+"""The dict type that `get_many` and `put_many` return. It accepts `str` and `bytes` keys."""
 
 from typing import Any, TypeVar, overload
 

@@ -63,7 +63,9 @@ from kvorum_proto.kv_pb2 import WatchCreate
 
 STALENESS_MS_MAX = 1_000_000_000
 TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
-"""Server options that limit a txn but not a transaction."""
+"""The names of the server limits that apply to `kv.txn()` but not to `kv.transaction()`. If a txn
+exceeds one of these limits, the error message suggests `kv.transaction()`.
+"""
 
 
 class KeyValue:

@@ -1,8 +1,11 @@
 """Leases that the client renews automatically.
 
-A `Lease` uses one id in every group that holds one of its keys; each group grants its part on first
-use. If one part is lost, the whole lease is lost and the other parts are revoked, so users never
-see the parts.
+In the cluster, each partition's Raft group keeps its own leases. A `Lease` therefore has a copy in
+every group that stores one of its keys, and all copies have the same id. The code calls these
+copies "parts". A copy is created when the lease is first used in that group.
+
+To the application, the copies behave like one lease. If one copy is lost, the client revokes the
+others and reports the whole lease as lost.
 """
 
 import asyncio
@@ -55,7 +58,10 @@ class Lease:
 
     @property
     def id(self) -> int:
-        """The id of the lease, as in `Item.lease`. It is 0 until the `async with` block starts."""
+        """The id of this lease. Keys that are attached to the lease report this id in `Item.lease`.
+
+        The id is 0 until this `Lease` object is entered with `async with`.
+        """
         return self._id
 
     def __index__(self) -> int:
@@ -131,10 +137,11 @@ class Lease:
         return list(parts.values())
 
     async def _grant_in(self, group: int) -> int:
-        """Grant this lease in the Raft group `group` if it does not exist there yet. Return the
-        lease id.
+        """Make sure that the Raft group `group` has a copy of this lease, and return the lease id.
+        Each group needs its own copy before its keys can be attached to the lease.
 
-        Raises `LeaseLost` if the lease is lost, and `InvalidRequest` outside its `async with`.
+        Raise `LeaseLost` if the lease is lost. Raise `InvalidRequest` if called outside the lease's
+        `async with` block.
         """
         if group not in self._parts:
             async with self._granting:
@@ -150,7 +157,9 @@ class Lease:
         return self._id
 
     async def _grant_part(self, group: int) -> None:
-        """Grant this lease in the Raft group `group`, and start renewing it there."""
+        """Create a copy of this lease in the Raft group `group`, and start renewing that copy. Each
+        group that stores keys of the lease needs its own copy.
+        """
         caller, leases = self._leases.caller, self._leases
         route = caller.dispatcher.route(group)
         granting, renewing = CommandBatch(), CommandBatch()
@@ -212,8 +221,10 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Grant `lease` in the partition `group` if it is a `Lease` object that has not been granted
-    there yet. Do nothing if `lease` is None or an integer id.
+    """Make sure that `lease` exists in the partition `group`, so that keys there can be attached to
+    it. A `Lease` object is created separately in each partition, on first use.
+
+    Do nothing if `lease` is None or an integer id.
     """
     original = asynchronous(lease)
     # An integer id refers to a lease that the application has already granted.

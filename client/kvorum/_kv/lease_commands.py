@@ -69,8 +69,8 @@ class LeaseMethods(KeyValue):
         A lease from `grant_lease` has a copy in every partition. If one copy has expired or was
         revoked, this method revokes the other copies.
 
-        Ids of `2**53` and above are meant for `Lease` objects and locks. This method never revokes
-        a lease with such an id.
+        `Lease` objects and locks use ids of `2**53` and above, and their leases exist in only some
+        partitions. For such an id, this method renews the copies that exist and revokes none.
 
         Args:
             lease: The id of the lease.
@@ -158,9 +158,8 @@ class LeaseMethods(KeyValue):
         Args:
             lease: The id of the lease.
             of_key: Look up the lease only in this key's partition. The result then lists no keys.
-                For a key that was written with a `ttl`, call
-                `lease_info(item.lease, of_key=item.key)`, because another partition may use the
-                same id for an unrelated lease.
+                Pass this for a key that was written with a `ttl`. Such a write creates a lease in
+                the key's partition only, and other partitions may use the same id for other leases.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -304,11 +303,13 @@ class _Broadcast:
         return all(isinstance(error, LeaseNotFound) for error in errors)
 
     async def needs_all_groups(self, lease: int, groups: Collection[int]) -> bool:
-        """Return whether the lease with the id `lease` must exist in every partition. This is true
-        only for leases created by `grant_lease`.
+        """Return whether the lease with the id `lease` must exist in every partition.
 
-        `groups` lists partitions that have the lease. One of them may be queried to find out how
-        the lease was created.
+        This is true for a lease from `grant_lease`. Other leases, such as that of a lock, exist
+        only in the partitions that use them.
+
+        `groups` has the numbers of partitions in which the lease exists. This method may query one
+        of those partitions.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False  # the lease of a `Lease` object or a lock exists only where it is used

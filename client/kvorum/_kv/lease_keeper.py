@@ -22,10 +22,15 @@ LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
 """Ids are random positive int64 values; collisions are negligible."""
 SHOWN_LEASE_BITS = 53
-"""The size of ids that users handle. JavaScript and jq round larger integers."""
+"""The number of bits in the random lease ids that `grant_lease` returns. These ids may end up in
+JSON, and JavaScript and jq round larger integers.
+"""
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
-"""The lowest id of a lease that the library renews. Such a lease exists only in the partitions that
-have its keys, and `keep_alive` recognizes it by its id."""
+"""The lowest id of a lease that the client renews automatically, such as the lease of a lock.
+
+Such a lease exists only in the partitions that store its keys. For any id from this value up,
+`keep_alive` therefore accepts that some partitions do not have the lease.
+"""
 
 
 async def wait_for_key_deletion(
@@ -130,12 +135,12 @@ class LeaseKeeper:
         self._renewals.drop(kept_lease)
 
     async def give_up(self, *kept_leases: KeptAliveLease) -> list[int]:
-        """Stop renewing the leases in `kept_leases`, and revoke them. Wait until the revocation
-        requests finish or the leases have expired. Cancelling the wait does not cancel the
-        revocations.
+        """Stop renewing the leases in `kept_leases`, and revoke each one in its Raft group.
 
-        Return the Raft groups that have confirmed the revocation but are still deleting the
-        attached keys.
+        Wait until the revocation requests finish or the leases have expired. Cancelling the wait
+        does not cancel the revocations.
+
+        Return the numbers of the groups that are still deleting the keys of a revoked lease.
         """
         seconds = max(map(self.remaining, kept_leases), default=0.0)
         if not (revoking := self.drop(kept_leases)):

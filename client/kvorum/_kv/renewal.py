@@ -1,27 +1,33 @@
-"""Decide when to renew each lease and when to consider it lost. No I/O.
+"""Decide when to renew each lease and when to consider it lost. This module does no I/O.
 
-A lease lives for `ttl` seconds after its group applied the last grant or renewal. The client cannot
-observe that moment, so it counts from when it sent the command. It therefore gives a lease up
-before the cluster can expire it: log time never runs faster than any clock, apart from drift.
-Leases that are nearly due are renewed together with those that are due, so a thousand locks cost
-one command per third of their TTL.
+A lease expires `ttl` seconds after the cluster applied its last grant or renewal. The client cannot
+observe that moment, so it counts from the earlier moment at which it sent the request. The
+cluster's clock for leases never runs faster than the client's clock, apart from clock drift. The
+client therefore considers a lease lost before the cluster can expire it.
 
-`now` is always a monotonic time in seconds.
+A lease is renewed after a third of its TTL. Leases that are nearly due are renewed in the same
+request, so a thousand locks can share one renewal request.
+
+In all methods, `now` is a monotonic time in seconds.
 """
 
 from collections.abc import Callable, Iterable
 
 RENEWALS_PER_TTL = 3
 EARLY_SHARE = 0.5
-"""A lease that is due within this fraction of its renewal interval joins the current batch."""
+"""How early a lease may be renewed, as a fraction of its renewal interval. Early renewal lets
+several leases share one request.
+"""
 RETRY_SHARE = 0.02
 """The delay after a failed renewal, as a fraction of the TTL."""
 
 
 class KeptAliveLease:
-    """The client's state for one lease in one group. Times are in seconds.
+    """The renewal state of a lease that the client keeps alive. Times are in seconds.
 
-    `ended` is called once if the lease is lost, and never after `Renewals.drop`.
+    `lease` is the lease id, and `group` is the Raft group that granted the lease. The callback
+    `ended` is called once, with the reason, if the lease is lost while the client is still renewing
+    it.
     """
 
     __slots__ = (

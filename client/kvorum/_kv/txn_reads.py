@@ -1,9 +1,16 @@
-"""Complete the reads that a node truncated in the response to a txn.
+"""Fetch the read results that a node left out of its response to a txn.
 
-All results of a txn share the size limit of one page. A truncated scan reports where it continues,
-but a truncated get looks like an absent key and a truncated count looks like the total. This module
-repeats such reads at the revision that the txn saw. From feature level 5 on, nodes reject a txn
-whose get does not fit, so only counts are left to complete.
+The response to a txn has a size limit, which can truncate three kinds of reads:
+
+- A truncated get looks as if the key were absent.
+- A truncated count looks like the total, but is too low.
+- A truncated scan reports the key at which to continue.
+
+This module repeats truncated gets and counts, at the revision that the txn saw. It leaves scans
+unchanged, because the application can continue them.
+
+Gets are truncated only in older clusters, whose feature level (the protocol version that all nodes
+support) is below 5. Newer clusters reject a txn whose get does not fit into the response.
 """
 
 import asyncio

@@ -1,9 +1,11 @@
-"""The public `Watch` iterator over the events that `_core.watch_registry` collects.
+"""The public `Watch` class, an iterator over the changes to a key or a key range.
 
-A watch only determines its start revision, which is either given or read with one linearizable
-query. The serving node never chooses it, so any node can resume the watch.
+The client, not the serving node, chooses the start revision of a watch. Any node can therefore
+resume the watch after a failure. If the application gives no start revision, the client reads the
+current revision with a linearizable query.
 
-A watch that is garbage collected, in any thread, closes itself.
+The module `_core.watch_registry` assigns watches to nodes and buffers their events. A watch closes
+itself when it is garbage collected, in any thread.
 """
 
 import asyncio
@@ -44,9 +46,13 @@ EVENTS_MAX = 1000
 """The maximum number of events that a blocking watch fetches from its loop per call."""
 
 SILENCE_SECONDS = 1.0
-"""The average idle time after which a watch with `checks_silence` queries the leader."""
+"""The time without events after which a watch asks the leader whether its serving node lags behind.
+The actual time varies randomly by up to 50%. Only watches with `checks_silence` set do this.
+"""
 CHECKS = 2
-"""A follower normally lags briefly; one that lags in this many checks is considered cut off."""
+"""How many times in a row the node that serves a watch must be found behind the leader before the
+watch moves to another node. One check is not enough, because a healthy follower lags briefly.
+"""
 CHECK_SECONDS = 0.1
 
 
@@ -78,12 +84,15 @@ class Watch:
         self._from_revision = from_revision
         self._timeout = timeout
         self._beginning: asyncio.Future[dict[int, int]] | None = None
-        """Keeps running if its waiter is cancelled, so that the start revision stays fixed."""
+        """The task that determines the start revisions of this watch. It keeps running if the call
+        that started the watch is cancelled, so that the next call gets the same revisions.
+        """
         self._begins: dict[int, int] = {}
         """The start revision of each group."""
         self.checks_silence = False
-        """Whether an idle watch checks with the leader for missed events, and switches nodes if
-        there are any. Recipes set this, because their waiters must not be notified late.
+        """Whether this watch, when idle, asks the leader if the serving node lags behind, and then
+        switches to another node. Locks and queues enable this, so that a waiting client is woken
+        promptly.
         """
         self._reader: Reader | None = None
         self._pump: Pump[WatchedFrame] | None = None

@@ -1,9 +1,14 @@
-"""Barriers and double barriers.
+"""Barriers and double barriers, which make clients wait for each other.
 
-A barrier is closed while its key exists. In a double barrier each party has a leased key, which is
-empty while the party waits. The party that completes the count writes the round number into all
-these keys in one txn, which fails if a key is gone or already in another round. The cluster thus
-decides which parties enter together, and any further party waits for the next round.
+A `Barrier` is closed while its key exists.
+
+A `DoubleBarrier` lets a fixed number of clients, called parties, start together. The parties that
+start together form a round. Each party creates a key with a lease and an empty value, and then
+waits until that value changes.
+
+When enough parties are waiting, the last one to arrive writes a unique round number into all their
+keys. It does so in one txn, which fails if any of the keys was deleted or already has a round
+number. A party therefore belongs to at most one round. Any further party waits for the next round.
 """
 
 import asyncio
@@ -32,7 +37,11 @@ from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch
 
 PARTIES_MAX = 64
-"""One txn admits all parties with a compare and a put for each. Nodes of 0.2.0 allow 128 in sum."""
+"""The maximum number of clients that can meet at a double barrier.
+
+The txn that releases the clients has one compare and one put per client. Nodes of release 0.2.0
+allow a txn to have 128 compares and operations in total.
+"""
 
 
 @traced("barrier.", "_client.caller")
@@ -211,7 +220,8 @@ class DoubleBarrier:
         """Let the clients whose keys are listed in `parties` pass this barrier.
 
         Each waiting client watches its own key, so this method writes a non-empty value to all of
-        these keys in one txn. `contender` is this client's entry at the barrier.
+        these keys in one txn. The txn is retried for as long as this client's lease is valid.
+        `contender` holds that lease.
         """
         batch = CommandBatch()
         txn = batch.submissions.add().txn

@@ -30,9 +30,8 @@ class Hold:
 class Turn:
     """The state that is shared by one client's concurrent updates of the same key.
 
-    `lock` makes the updates run one at a time. `item` is the key's last known state. It was current
-    at some moment after the event loop time `since`. An update that started before `since` can
-    therefore use `item` instead of reading the key again.
+    `lock` makes the updates run one at a time. `item` is the result of the latest read or write of
+    the key, and `since` is the event loop time at which that request was sent.
     """
 
     def __init__(self) -> None:
@@ -52,12 +51,17 @@ class RecipeClient(KeyValue):
         self.caller = caller
         self.leases = LeaseKeeper(caller)
         self.turns: WeakValueDictionary[bytes, Turn] = WeakValueDictionary()
-        """Contains only the keys that are being updated."""
+        """For each key that an `update` call is changing, the lock and the cached value that
+        concurrent updates of that key share. An entry disappears when the last update ends.
+        """
         self.holds: dict[tuple[bytes, object], Hold] = {}
         """The held locks, by key prefix and owner."""
         self.waiting: set[tuple[bytes, object]] = set()
-        """The prefix and owner of each waiter. A signal handler must not queue behind the thread
-        that it interrupted.
+        """The lock acquisitions that are in progress, as pairs of the lock's key prefix and the
+        acquiring thread or task.
+
+        This set detects a thread that requests a lock for which it is already waiting, for example
+        from a signal handler. That would deadlock.
         """
 
     def prefix_of(self, kind: str, name: Bytes) -> RecipeKey:

@@ -1,9 +1,13 @@
-"""A contender is a leased key that represents a client holding or waiting for something.
+"""Register a client in the wait queue of a lock, election or similar object.
 
-The key ends with the revision that created it, so contenders sort in arrival order, and that
-revision is the fencing token. One txn reads the existing contenders and creates both lease and key.
-An uncontended acquisition therefore costs one round trip, and no contender exists without a lease.
-Leaving revokes the lease, which deletes the key.
+The client's entry in the queue is called a contender. It is a key that has its own lease. The name
+of the key ends with the revision at which the key was created, so the keys sort in order of
+arrival. That revision is also the client's fencing token.
+
+One txn reads the existing entries and creates both the lease and the key. Acquiring a free lock
+therefore takes one round trip, and no entry exists without a lease.
+
+To leave the queue, the client revokes the lease, which deletes the key.
 """
 
 import asyncio
@@ -22,7 +26,9 @@ from kvorum_proto.command_pb2 import CommandBatch, PutResult, Range, RangeResult
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.05
-"""The delay between attempts, because some attempts fail immediately."""
+"""The delay before a client that waits for a lock or similar object retries a failed request. It
+prevents a busy loop when requests fail immediately.
+"""
 TOKEN_DIGITS = 16
 """The number of hexadecimal digits of the token at the end of the key."""
 
@@ -44,7 +50,9 @@ class Contender:
         self.key = RecipeKey(written.key)
         self.token = written.revision
         self.seen = seen
-        """The results of the `reads` that were passed to `contend`, such as the older entries."""
+        """The results of the range reads in the txn that added this client to the wait queue. A
+        lock uses them to find the clients that joined the queue earlier.
+        """
         self.kept_lease = kept_lease
         self.ended = ended
         """A future that gets the reason if the lease is lost. A released lease is never lost."""
@@ -148,7 +156,9 @@ async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> 
 
 
 def participant(key: bytes, value: bytes) -> Participant:
-    """Decode one key-value pair from the wait queue of a lock or similar object. Return a
-    `Participant` with the value and the fencing token, which is stored at the end of the key.
+    """Convert one key and value from the wait queue of a lock or similar object to a `Participant`.
+
+    The end of `key` is the participant's fencing token. `value` is the data that the participant
+    supplied, such as the name of a lock's owner.
     """
     return Participant(value, int(key[-TOKEN_DIGITS:], 16))

@@ -1,9 +1,12 @@
-"""Counters with four strategies for concurrent additions.
+"""Counters that many clients can add to concurrently.
 
-A counter is an ordinary key with a decimal integer value, and the modes that use that key can be
-mixed. A striped counter has `STRIPES` keys, `name/stripe/00` and so on. Their number is fixed,
-because clients that disagreed on it would see different sums. `add` returns nothing in every mode,
-so that the mode can change without changing the program.
+A counter has one of four modes. The modes "atomic", "optimistic" and "pessimistic" store a decimal
+integer in one ordinary key. Clients can therefore mix these three modes on the same counter.
+
+The mode "striped" spreads the count over `STRIPES` keys, named `name/stripe/00` and so on. The
+number of keys is fixed, because clients that used different numbers would see different sums.
+
+`add` returns nothing in every mode, so that an application can switch modes without other changes.
 """
 
 import asyncio

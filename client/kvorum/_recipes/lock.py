@@ -73,11 +73,15 @@ class Lock:
         self._queued = 0
         """The number of tasks that wait for `_local_lock`."""
         self._entered: list[Hold] = []
-        """One entry for each unreleased acquisition through this object. There are two different
-        holds only after a loss; the newer one is last.
+        """The unreleased acquisitions of the lock through this object, oldest first.
+
+        Re-entering the lock appends the same record again. The list has different records only if
+        the lock was lost and then acquired again before the old holder released it.
         """
         self._guarded: Hold | None = None
-        """The newest hold, whose loss the guard reports."""
+        """The record of the most recent acquisition of this lock. Only the loss of this acquisition
+        sets the `lost` event.
+        """
         self._reentrant = reentrant
 
     def __repr__(self) -> str:

@@ -117,6 +117,8 @@ class Optimistic:
         for attempt in range(self._attempts_max):
             if attempt:
                 await self._client.caller.back_off(attempt, self._remaining(deadline))
+            # The first attempt can reuse the cached item if the request that produced the item was
+            # sent after this update started. The item is then as fresh as a new read must be.
             if attempt or turn.since < started_at:
                 await self._read(turn, deadline)
             result = function(None if turn.item is None else turn.item.value)
@@ -143,10 +145,11 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Write `value` to the key with compare-and-set, and return the new `Item`. The key keeps
-        its lease.
+        """Write `value` to the key that this object updates, and return the new `Item`. The key
+        keeps its lease.
 
-        `turn.item` is the key's last known state. Raise `Conflict` if the key has changed since.
+        The write is a compare-and-set against `turn.item`, the cached result of the previous read
+        or write. Raise `Conflict` if the key has changed since then.
         """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease

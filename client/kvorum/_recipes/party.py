@@ -1,8 +1,11 @@
-"""Parties: groups of live clients, each with a value that all clients can read.
+"""Parties: groups of live clients, for service discovery and similar uses.
 
-A member is a contender that waits for no other. Membership is not exclusive, so losing the lease is
-not an error: a member that is disconnected for longer than its TTL disappears, and then rejoins
-with a new token.
+Each member of a party has a key with its own lease. The key stores a value that all clients can
+read, such as the member's address.
+
+Unlike with a lock, losing the lease is not an error. A member that is disconnected for longer than
+its TTL disappears from the member list. It then rejoins automatically, under a new member number
+(`Presence.token`).
 """
 
 import asyncio

@@ -53,11 +53,17 @@ from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import CommandBatch, TxnResult
 
 FOLLOWERS = 8
-"""The number of waiting consumers that watch the queue. Each other consumer sleeps until the one
-this many positions ahead has left, so a job wakes only a few consumers.
+"""The number of waiting consumers that watch the queue for new jobs, so that a job wakes only a few
+consumers.
+
+Consumers that arrived later watch one earlier consumer instead. For example, the 10th consumer
+sleeps until the 2nd has stopped waiting.
 """
 KEYS_READ = 32
-"""The number of job and consumer keys to read at first. It grows by half when it is too small."""
+"""The initial limit on the number of keys that a consumer reads when it searches the queue for a
+free job. If a search reaches the limit without finding a job, the `Queue` object raises its own
+limit by 50%.
+"""
 
 
 class Taken(NamedTuple):
@@ -179,7 +185,9 @@ class Job:
 
     @property
     def remaining(self) -> float:
-        """The seconds for which no other consumer can get the job, even without renewal."""
+        """The seconds left on this consumer's lease on the job. No other consumer can get the job
+        during this time, even if the client fails to renew the lease.
+        """
         return self._present().contender.remaining
 
     @property
@@ -379,7 +387,8 @@ class Queue:
         `contender` is this client's entry in the list of waiting consumers. Return None if that
         entry is deleted first.
 
-        `begin` is called when no job is available yet.
+        The callback `begin` starts the caller's timeout. It is called each time this method finds
+        no available job.
         """
         while True:
             keys_read = self._keys_read  # other tasks may increase it during the loop

@@ -1,9 +1,11 @@
 """A lock for many readers or one writer.
 
-Readers and writers share one order under two prefixes. A reader waits for earlier writers, and a
-writer waits for all earlier contenders. New readers therefore queue behind a waiting writer.
+Readers and writers wait in one queue, in order of arrival. A reader waits only for the writers
+ahead of it, and a writer waits for all clients ahead of it. New readers therefore wait behind a
+waiting writer. Readers and writers use different key prefixes, so that a reader can list only the
+writers.
 
-A read lock cannot be upgraded, because two upgrading readers would deadlock.
+A read lock cannot be upgraded to a write lock, because two upgrading readers would deadlock.
 """
 
 from functools import partial

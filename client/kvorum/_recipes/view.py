@@ -170,8 +170,8 @@ class View(Mapping[bytes, Item]):
         """The seconds since this view last received a message from a node that updates it. Nodes
         respond even when no key changes, so this is normally a few seconds at most.
 
-        While it grows, the view serves cached items. Missing changes arrive when a node is
-        reachable again.
+        While no node is reachable, the view keeps serving its cached items. The missing changes
+        arrive when a node is reachable again.
         """
         return self._watch.stale_for
 

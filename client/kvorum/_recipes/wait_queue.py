@@ -1,9 +1,14 @@
-"""The wait queue that locks, semaphores and elections share.
+"""The queue of waiting clients that locks, semaphores and elections are built on.
 
-A waiting contender watches only its nearest predecessor and reads the queue again when that key is
-deleted, so a release wakes one waiter. If `capacity` contenders can hold at the same time, it
-watches the nearest `2 * capacity - 1` predecessors until only `capacity - 1` of them remain. No
-permit can be free before that, and one nearly always is afterwards.
+Each client in the queue has a key, and the keys sort in order of arrival. A client that waits for a
+lock watches only the key directly ahead of its own. When that key is deleted, the client reads the
+queue again. Releasing a lock therefore wakes only one client.
+
+A client gets one of a semaphore's N permits when fewer than N keys are ahead of its own. A waiting
+client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
+N of the watched keys remain, because it cannot get a permit earlier. If it watched 2N - 1 keys, N
+clients have left by then. Keys further ahead are then usually gone too, so one read is nearly
+always enough.
 """
 
 import asyncio
@@ -117,12 +122,13 @@ class WaitQueue:
             ahead, revision = found
 
     async def _until_left(self, ahead: list[bytes], revision: int, contender: Contender) -> None:
-        """Wait until fewer of the keys in `ahead` remain than the lock or semaphore has permits.
-        Return early if this client loses its lease.
+        """Wait until enough clients have left the wait queue that this client may get the lock or a
+        semaphore permit. Return early if this client loses its lease.
 
-        `contender` is this client's entry in the wait queue. `ahead` has the keys of the clients in
-        front of it, as read at `revision`.
+        `ahead` has the keys of the clients in front of this client, as read at `revision`.
+        `contender` is this client's own entry in the queue.
         """
+        # After this number of deletions, fewer keys of `ahead` remain than there are permits.
         count = len(ahead) - self._capacity + 1
         gone = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)

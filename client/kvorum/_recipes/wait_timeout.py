@@ -20,13 +20,15 @@ Begin = Callable[[], None]
 async def wait_timeout(
     timeout: Duration | None, error: type[KvorumError], message: str
 ) -> AsyncIterator[Begin]:
-    """Limit how long an `async with` block waits for other clients, for example for a lock.
+    """Return a context manager that limits the time spent waiting for other clients.
 
-    Yield a function that starts the timer. The block must call that function when it finds that it
-    has to wait. Raise `error` if the block still runs `timeout` seconds later. A `timeout` of None
-    means no limit.
+    The context manager yields a function that starts the timer. The enclosed code must call that
+    function when it has to wait, for example because a lock is held.
 
-    `message` describes the wait in the error text, for example "no job arrived in 'mail'".
+    Args:
+        timeout: The seconds after which the enclosed code is cancelled; None means no limit.
+        error: The exception class to raise when the time is up.
+        message: The reason for the error text, such as "no job arrived in 'mail'".
     """
     seconds = None if timeout is None else as_timeout(timeout)
     try:

@@ -39,7 +39,9 @@ from kvorum_proto.wire.transaction_ids import text_of
 NUMBER_BYTES = 16
 
 Answers: TypeAlias = "Mapping[int, TransactionOutcome | KvorumError]"
-"""The responses by group. A missing group has not responded, and may still apply its message."""
+"""The responses to one phase of a commit, by Raft group. A group that has not responded has no
+entry, but may still apply the request that was sent to it.
+"""
 
 
 # In a cluster below feature level 5, the leader can reject a prepare request without checking
@@ -89,12 +91,15 @@ class Phase(enum.Enum):
     PREPARE = enum.auto()
     DECIDE = enum.auto()
     SETTLE = enum.auto()
-    """The decision got no response. The coordinator sends an abort, which has no effect if the
-    transaction is committed.
+    """The phase that follows if the commit request got no response. The client sends an abort
+    request to force an outcome. The abort has no effect if the transaction has already committed.
     """
     CONFIRM = enum.auto()
-    """The primary knows of no commit. The coordinator checks that the record has not expired,
-    because this machine may have been suspended.
+    """The phase in which the client verifies that a transaction with an unanswered commit request
+    was really aborted.
+
+    The cluster deletes old commit records. To a client that was suspended for a long time, a
+    committed transaction could otherwise appear aborted.
     """
     OVER = enum.auto()
 
@@ -153,15 +158,14 @@ class Coordinator:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
-        """Return the abort command to send if the client gives up during the commit.
+        """Return the abort command to send if the client gives up during the commit. The caller
+        must send it to the primary group, which records the transaction's outcome.
 
         Return None if the commit has finished, or if no Raft group can hold locks for this
         transaction.
-
-        The command is for the primary group, which records the transaction's outcome. The primary
-        forwards the abort to the groups that may hold locks. If the abort is lost, those groups
-        query the primary after the transaction's expiry time, `not_after`.
         """
+        # The primary forwards the abort to the groups that may hold locks. If the abort is lost,
+        # those groups query the primary after the transaction has expired.
         return self._abort() if self._locked and self.phase is not Phase.OVER else None
 
     def _abort(self) -> Submission:
@@ -199,12 +203,12 @@ class Coordinator:
         self.phase = Phase.OVER
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the response to a query for this transaction's outcome. The client sends that
-        query if its commit request got no response.
+        """Handle the cluster's report of this transaction's outcome, which the client requested
+        because its commit request got no response.
 
-        If `response` is COMMITTED, finish the commit. Any other outcome must be confirmed by a
-        second query. Raise `TransactionAborted` if the second query confirms an abort. Raise
-        `UnknownOutcome` if the outcome cannot be determined.
+        Finish the commit, or advance to the phase that double-checks an apparent abort. Raise
+        `TransactionAborted` if the abort is confirmed. Raise `UnknownOutcome` if the outcome cannot
+        be determined.
         """
         if isinstance(response, KvorumError):
             raise self.late() from response

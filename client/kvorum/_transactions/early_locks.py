@@ -1,9 +1,12 @@
-"""Early locks for read-only transactions on frequently written keys.
+"""Lock keys in advance, so that a read-only transaction can succeed despite frequent writes.
 
-A read-only transaction is validated at its end, which always fails if the keys change faster than
-they can be read. After several failures it therefore locks the keys of its last attempt before
-reading them again. Validation still decides the outcome, so these locks may be missing or expire
-early. A group releases them automatically if the client goes away.
+A read-only transaction ends by validating that the keys it read are unchanged. This always fails if
+the keys change faster than the transaction can read them. After several failures, the client
+therefore locks the keys that the previous attempt read, and then starts the next attempt.
+
+That attempt is still validated, so correctness does not depend on the locks. It is safe if a lock
+cannot be acquired or expires too soon. If the client crashes, the cluster releases the locks
+automatically.
 """
 
 import asyncio
@@ -22,12 +25,13 @@ from kvorum_proto.command_pb2 import TransactionPart
 async def early_locks(
     caller: Caller, parts: Mapping[int, TransactionPart], timeout: float
 ) -> AsyncIterator[Callable[[], None]]:
-    """Try to lock the keys that a transaction has read, before its commit begins. Other clients
-    cannot write the locked keys during the `async with` block.
+    """Lock the keys that a failed transaction has read, so that other clients cannot write them
+    during the retry. The retry runs inside this context manager.
 
-    `parts` has the transaction's reads and writes for each Raft group.
+    `parts` has the reads of the failed attempt, by Raft group. Locking is best effort: if a group
+    rejects the lock request, the retry runs without those locks.
 
-    Yields a function that releases the locks early.
+    The locks are released on exit. The context manager yields a function that releases them sooner.
     """
     primary = min(parts)
     deadline = asyncio.get_running_loop().time() + timeout
@@ -50,15 +54,15 @@ async def early_locks(
 
 
 def unvalidated_part(part: TransactionPart) -> TransactionPart:
-    """Return a request that locks the keys that a transaction has read in one Raft group, so that
-    the next attempt can read them without conflicts.
+    """Return a request that locks the keys that a transaction has read, even if their values have
+    changed since.
 
-    `part` lists those reads. The request succeeds even if values have changed since they were read.
-    It fails if a key that was read has appeared or disappeared, or if a scanned range now has a
-    different number of keys.
+    `part` has the transaction's reads in one Raft group.
     """
-    # A node validates a range by its revision and by its number of keys. The maximum revision
-    # disables the first check, but the second check always runs.
+    # A lock request is a prepare request, so the node validates each range by its revision and by
+    # its number of keys. The maximum revision disables the first check, but the second check always
+    # runs. The request therefore fails if the number of keys in a range has changed, for example
+    # because a key that was read has been deleted.
     unvalidated = TransactionPart()
     for read in part.reads:
         unvalidated.scans.add(

@@ -1,9 +1,13 @@
-"""Block writes in all groups, so that a backup can read them at the same moment.
+"""Pause writes in all Raft groups, so that a backup can read all groups at the same moment.
 
-The lock is a three-phase transaction that locks everything and writes nothing. Each group prepares
-as soon as no other transaction is finishing there. A group releases the lock automatically if it is
-held too long, so the second phase, after the block, verifies that every group still holds it. If
-all do, nothing was written in between.
+The pause is implemented as a three-phase commit that locks all keys and writes nothing:
+
+1. Prepare: each group locks all its keys, as soon as no other transaction is committing there.
+   The backup then opens its snapshots.
+2. Pre-commit: each group confirms that it still holds its lock. This check is needed because a
+   group automatically releases a lock that is held too long. If all groups confirm, nothing was
+   written while the snapshots were opened.
+3. Commit: the groups release their locks.
 """
 
 import asyncio
@@ -20,8 +24,10 @@ from kvorum._transactions.three_phases import ThreePhaseCoordinator
 from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcome, TransactionPart
 
 HOLD_ROUNDS = 16
-"""How long the groups stay locked, in command round trips. This covers waiting for running
-transactions, locking, and opening a TLS connection and a view for each group.
+"""How long a backup may pause writes, as a multiple of the measured latency of one write.
+
+The time must suffice to wait for running transactions, to lock all Raft groups, and to open a TLS
+connection and a snapshot for each group.
 """
 
 PAUSE_SECONDS = 0.002

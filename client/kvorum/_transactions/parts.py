@@ -1,9 +1,13 @@
-"""The read set and the buffered writes of a transaction. No I/O.
+"""Record the reads of a transaction and buffer its writes. This module does no I/O.
 
-A transaction reads one snapshot per group: the first response fixes the revision for all later
-reads there. Reads are recorded with their revisions, and scans as far as they were consumed, for
-validation at commit. Writes are buffered and visible to later reads. Several writes to one key are
-merged.
+A transaction reads one snapshot of each Raft group: the group's first response fixes the revision
+for all later reads from that group.
+
+Each read is recorded with its revision, so that the commit can detect conflicts. A scan is recorded
+only up to the last key that the application has iterated over.
+
+Writes are buffered until the commit, and later reads of the same transaction see them. Several
+writes to one key are merged into one.
 """
 
 from collections.abc import AsyncIterator, Iterable, Iterator
@@ -103,8 +107,10 @@ def written_item(key: bytes, write: Write, present: Item | None) -> Item | None:
 
 
 class Scanned:
-    """The progress of one scan in a transaction, which the commit uses to detect conflicts. It
-    records the key range read so far and the number of keys found in each Raft group.
+    """Records how far one scan in a transaction has read: the key range so far, and the number of
+    keys found in each Raft group.
+
+    The commit uses this record to detect conflicts.
     """
 
     __slots__ = ("counts", "range", "range_end", "reverse", "start")
@@ -117,7 +123,9 @@ class Scanned:
         self.reverse = reverse
         self.counts = dict.fromkeys(groups, 0)
         self.range: tuple[bytes, bytes] | None = None
-        """The range that was consumed so far, or None."""
+        """The key range `(start, end)` that the application has iterated over so far in this scan.
+        None until the iteration reaches its first key or its end.
+        """
 
     def includes(self, key: bytes) -> bool:
         return self.start <= key and (self.range_end == TO_THE_END or key < self.range_end)
@@ -192,13 +200,13 @@ class Parts:
         table: RoutingTable,
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
-        """Yield the pages of a range scan, with this transaction's uncommitted writes applied.
+        """Yield the pages of a range scan, with this transaction's uncommitted writes applied. Only
+        the writes that the transaction made before the scan started are applied.
 
         `pages` supplies the items as read from the cluster. `limit` is the maximum number of items
         to yield; 0 means no limit.
 
-        Writes made after the first page are not included. An item joins the read set only when the
-        caller consumes it.
+        The commit checks an item for conflicts only if the caller has iterated over that item.
         """
         self._scans.append(scanned)
         own = {key: write for key, write in self.writes.items() if scanned.includes(key)}

@@ -1,8 +1,12 @@
-"""Reservations: positions in the lock queues of the groups whose keys a transaction needs.
+"""Reserve keys for a transaction that keeps conflicting, so that its next attempt can commit.
 
-While a reservation is granted, later transactions and writes on its keys are rejected as LOCKED. It
-only affects the order: validation at commit still decides whether the transaction is serializable,
-so a reservation may expire or be lost with its leader at any time.
+The leader of each Raft group keeps an in-memory queue of the requests that compete for keys. A
+reservation is an entry in that queue. While a reservation is in force, the leader rejects later
+transactions and writes on the reserved keys as LOCKED.
+
+A reservation affects only which transaction goes first. The commit still validates the reads, which
+is what makes a transaction serializable. It is therefore safe for a reservation to expire, or to be
+lost in a leader change, at any time.
 """
 
 import asyncio
@@ -19,11 +23,11 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 
 class Reservation:
-    """A claim on the keys of a transaction that keeps conflicting. It makes competing transactions
-    wait, so that the next attempt can commit. `parts` has the keys to reserve in each group.
+    """Reserves keys for a transaction, so that competing transactions wait and its next attempt can
+    commit. It is used after a transaction has failed several times.
 
-    Each group grants competing reservations in the order of its lock queue. Call `release` when the
-    transaction has ended.
+    `parts` has the keys to reserve in each Raft group. Each group grants competing reservations in
+    order of arrival. The caller must call `release` when the transaction has ended.
     """
 
     def __init__(self, caller: Caller, parts: Mapping[int, TransactionPart]) -> None:
@@ -33,7 +37,9 @@ class Reservation:
         self._granted: set[int] = set()
         self._renewed_at = asyncio.get_running_loop().time()
         self.ticket = caller.environment.randomness.randbytes(TICKET_BYTES)
-        """A transaction uses the reservation by starting its number with this."""
+        """The random id of this reservation. A transaction includes these bytes in its own id, so
+        that nodes let it use the reserved keys.
+        """
 
     def is_for(self, parts: Mapping[int, TransactionPart]) -> bool:
         """Return whether this reservation covers exactly the keys that are read and written in
@@ -44,11 +50,10 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether a transaction's latest attempt has read the same keys as the earlier
-        attempt for which this reservation was made. Return False if the latest attempt has read
-        nothing.
+        """Return whether an attempt of a transaction read exactly the keys that this object has
+        reserved for reading. Return False if the attempt read nothing.
 
-        `parts` maps each Raft group to the reads and writes of the latest attempt.
+        `parts` has the attempt's reads and writes by Raft group. The writes are ignored.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)

@@ -11,18 +11,31 @@ from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
-"""Retries that follow a random pause. Later ones reserve their keys, which costs round trips."""
+"""The number of initial retries of a transaction that only wait for a random delay. Before later
+retries, the client reserves the transaction's keys so that competing transactions wait. Reserving
+costs extra round trips.
+"""
 
 RANDOM_RETRIES_OF_READS = 10
-"""The same for a transaction that cannot repeat its reads. Waiting in the queue would make them
-stale, so it first relies on the turn that the leader keeps free for such clients."""
+"""The number of commit retries with a random delay for a transaction that has read keys and cannot
+be rerun. After these retries, the client waits in line to reserve the transaction's keys.
+
+The number is high because the values read would probably change during that wait. Such a retry can
+succeed without reserving, because the leader lets rejected requests run between reservations.
+"""
 
 MISMATCHES_MAX = 8
-"""Failed attempts with other written keys after which a transaction queues again."""
+"""The number of failed attempts in which a transaction may write keys other than those that it has
+reserved. After that, the client releases the reserved keys and reserves the new ones.
+"""
 
 OVERRUNS_MAX = 2
-"""Attempts that may outlast their reservation before the transaction stops reserving. Such a
-transaction delays others for nothing, for example because its function writes the same keys."""
+"""The number of too slow attempts after which a transaction stops reserving its keys.
+
+Reserved keys make competing writers wait for a limited time. If an attempt takes longer than that,
+those writers have waited for nothing. This happens, for example, if the application blocks itself
+by writing a reserved key outside the transaction.
+"""
 
 
 class Retries:
@@ -90,10 +103,11 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the keys that were reserved for this transaction still suit its next
-        retry. If not, the caller must make a new reservation.
+        """Return whether the next retry of this transaction can reuse its current key reservation,
+        which makes competing transactions wait. If not, the caller must make a new reservation.
 
-        `parts` has the reads and writes of the attempt that just failed.
+        `parts` has the reads and writes of the attempt that just failed. The reservation is always
+        reused if it covers exactly those keys.
         """
         if self._reservation is None:
             return False

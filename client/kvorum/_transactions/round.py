@@ -20,8 +20,10 @@ from kvorum_proto.command_pb2 import (
 )
 
 LIFETIME_SECONDS_MAX = 30.0
-"""Limits how long a crashed client's commit can block others, regardless of its timeout. The
-cluster also enforces `transaction_ms_max`.
+"""The maximum time from the start of a commit attempt until it expires, even if the transaction has
+a longer timeout. This limits how long the locks of a crashed client can block other clients.
+
+Nodes enforce a separate limit on the same time, the option `transaction_ms_max`.
 """
 
 
@@ -30,12 +32,13 @@ async def new_identity(
 ) -> TransactionId:
     """Create the transaction id for one commit attempt.
 
-    The id contains an expiry time, after which the attempt cannot commit. That time corresponds to
-    the event loop time `deadline`, but is never in the past and at most `LIFETIME_SECONDS_MAX` from
-    now.
-
-    `ticket` is the id of the transaction's entry in the nodes' lock queues, or empty if there is no
-    such entry. The id's `number` field consists of the bytes of `ticket` followed by random bytes.
+    Args:
+        caller: The object that sends the client's requests.
+        primary: The Raft group that will record the transaction's outcome.
+        deadline: The event loop time at which the attempt expires and can no longer commit. The
+            expiry is limited to `LIFETIME_SECONDS_MAX` from now.
+        ticket: If the transaction has reserved its keys, the id of that reservation. It becomes a
+            prefix of the transaction id, so that nodes let the transaction use those keys.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))

@@ -1,9 +1,18 @@
-"""The coordinator of a three-phase commit, with the same interface as `Coordinator`. No I/O.
+"""The client's state machine for a three-phase commit. This module does no I/O.
 
-All groups prepare, including the primary, and then all pre-commit. Once all have pre-committed, the
-transaction is committed. A group that loses contact with the client aborts on its own before the
-second phase; after it, the groups finish the transaction together. A crashed client therefore
-blocks no one. See `docs/guide/transactions.md`.
+The commit has these phases:
+
+1. Prepare: every Raft group in the transaction validates its reads and locks its keys.
+2. Pre-commit: every group records that all groups have prepared. Once all groups have done so,
+   the transaction is committed.
+3. Decide: the groups apply the writes and release the locks.
+
+A crashed client does not leave keys locked. If a group that has only prepared receives nothing more
+from the client, that group aborts the transaction. A group that has already pre-committed contacts
+the other groups instead, and they finish the transaction together.
+
+`ThreePhaseCoordinator` has the same interface as the two-phase `Coordinator`. See also
+`docs/guide/transactions.md`.
 """
 
 import enum

@@ -2,8 +2,14 @@
 
 Reads are optimistic: a leader responds without confirming its leadership, because all reads are
 validated at the end. A read-only transaction validates that its reads are unchanged and not locked,
-which proves that they were all current at one moment. A commit that meets a lock releases its own
-locks and retries. After a conflict, the caller must run the whole block again.
+which proves that they were all current at one moment.
+
+Other clients can make a commit fail in two ways:
+
+- Another transaction has locked one of the keys (`Locked`). The client releases the locks that it
+  has acquired so far, and can retry the commit.
+- A key that the transaction read has changed (`Conflict`). The whole transaction, including its
+  reads, must then run again.
 """
 
 import asyncio
@@ -69,7 +75,10 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX = 100
 LATE_READS_MAX = 3
-"""Failed attempts after which a read-only transaction without a reservation takes early locks."""
+"""The number of consecutive failed attempts after which a read-only transaction locks its keys
+before reading them. It does not lock them if it has already reserved them, which also makes writers
+wait.
+"""
 PAGE_ITEMS = 1000
 
 Protocol: TypeAlias = Literal["2pc", "3pc"]
@@ -115,7 +124,9 @@ class Transaction:
         """The retry state of `run_transaction`; None for a transaction that runs once."""
         self._parts = Parts()
         self._attempted: dict[int, TransactionPart] = {}
-        """The parts that the transaction tried to commit or validate, by group."""
+        """The reads and writes that this transaction tried to commit, by Raft group. Empty until
+        the commit starts.
+        """
         self._is_repeated = is_repeated
         """Whether the caller reruns the transaction after a conflict."""
         self._is_over = False
@@ -593,10 +604,9 @@ class TransactionMethods(KeyValue):
         return _OUTCOMES[await self._caller.finish(call)]
 
     async def transactions(self, *, timeout: Duration | None = None) -> tuple[TransactionInfo, ...]:
-        """List the transactions that have not finished in every partition.
+        """List the transactions that are still in progress in at least one partition.
 
-        The groups are queried concurrently, so a transaction that finishes during the call may
-        still be listed.
+        A transaction that finishes during this call may still be listed.
 
         Args:
             timeout: The deadline in seconds. Defaults to the client's `timeout`.

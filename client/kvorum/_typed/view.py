@@ -1,4 +1,4 @@
-"""A view whose items have decoded values."""
+"""`TypedView`: an automatically updated local cache of a key range, with decoded values."""
 
 from collections.abc import AsyncIterator, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from types import TracebackType
