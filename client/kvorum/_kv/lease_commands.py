@@ -101,8 +101,8 @@ class LeaseMethods(KeyValue):
         if errors:
             error = first_error(errors)
             problem = (
-                f"the renewal is incomplete: lease {lease} must be renewed in every partition, "
-                "but was renewed in only some of the partitions"
+                f"lease {lease} may still expire, so retry the renewal: the lease was renewed in "
+                "only some of the partitions"
             )
             raise partly_applied(problem, error) if renewed else error
         if not renewed:
@@ -320,8 +320,8 @@ class _Broadcast:
             info, _ = await self._caller.query(route, query, LEASE, self.remaining())
         except KvorumError as error:
             raise partly_applied(
-                f"the renewal is incomplete: lease {lease} must be renewed in every partition, "
-                "but was renewed in only some of the partitions",
+                f"lease {lease} may still expire, so retry the renewal: the lease was renewed in "
+                "only some of the partitions",
                 error,
             ) from error
         # A put with a ttl creates a private lease in the partition of its key only.

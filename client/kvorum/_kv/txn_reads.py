@@ -95,8 +95,8 @@ async def complete_reads(
             raise UnknownOutcome(
                 f"txn was applied at revision {response.revision}, so do not retry it, but the "
                 f"result of its get of {read.key!r} is lost: the value did not fit into the "
-                "response, and cannot be fetched afterwards because it existed only between two "
-                "writes of this txn"
+                "response and cannot be fetched afterwards, because the txn then changed the key "
+                "again; in future, read less data in one txn"
             )
     try:
         for first in range(0, len(gets), CONCURRENT_READS):

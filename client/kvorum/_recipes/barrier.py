@@ -117,7 +117,7 @@ class Barrier:
         """
         key = self._key
         async with wait_timeout(
-            timeout, DeadlineExceeded, f"{self._name!r} stayed closed"
+            timeout, DeadlineExceeded, f"the barrier {self._name!r} stayed closed"
         ) as begin:
             while (item := await self._client.get(key)) is not None:
                 begin()
@@ -181,7 +181,7 @@ class DoubleBarrier:
         return self._guard.lost
 
     async def __aenter__(self) -> Self:
-        message = f"{self._name!r} was still missing parties"
+        message = f"the barrier {self._name!r} was still missing parties"
         with self._reentry:
             async with wait_timeout(self._timeout, DeadlineExceeded, message) as begin:
                 while self._contender is None:

@@ -143,7 +143,11 @@ class Transaction:
             InvalidRequest: The commit has not started, or the transaction wrote nothing.
         """
         if self._identity is None:
-            raise InvalidRequest("a transaction has no id until it starts to commit its writes")
+            raise InvalidRequest(
+                "this transaction has no id, because it has not tried to commit any writes; read "
+                "the id after the transaction's block has ended (a read-only transaction never "
+                "has an id)"
+            )
         return text_of(self._identity)
 
     @property
