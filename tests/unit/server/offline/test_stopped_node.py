@@ -36,6 +36,6 @@ def test_missing_or_corrupt_log_is_rejected(tmp_path: Path) -> None:
     content = bytearray(path.read_bytes())
     content[200] ^= 1
     path.write_bytes(content)
-    with pytest.raises(ToolError, match="is damaged"), stopped_node(tmp_path):
+    with pytest.raises(ToolError, match="log is corrupt"), stopped_node(tmp_path):
         pass
     assert path.read_bytes() == content
