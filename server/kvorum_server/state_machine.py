@@ -26,7 +26,9 @@ CATALOG_COMMANDS = frozenset(
     for field in Submission.DESCRIPTOR.oneofs_by_name["command"].fields
     if field.number >= 30
 )
-"""Commands that only group 0 accepts: field numbers 30 and above in ``command.proto``."""
+"""The names of the commands that only the catalog accepts. The catalog is the Raft group that holds
+the cluster's metadata. These commands have the field numbers 30 and above in ``command.proto``.
+"""
 
 SEQUENTIAL_DIGITS = 16
 """Number of digits that a sequential put appends to the key."""
@@ -67,7 +69,9 @@ class MachineStatus:
     transactions: int = 0
     """Number of transactions that hold locks and whose outcome this group does not know yet."""
     oldest_transaction_since: int | None = None
-    """The log time at which the oldest of those transactions acquired its locks."""
+    """The time at which the oldest unresolved transaction acquired its locks in this group, or None
+    if there is none. It is a log entry timestamp in milliseconds.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +84,19 @@ class DeferredRequest:
     """
 
     name: bytes
-    """Identifies the request, so that it is not sent again while in flight."""
+    """A unique name for this request to another Raft group. The leader does not send a request
+    while one with the same name is in flight.
+    """
     group: GroupId
     command: Submission
     conclude: Callable[[Result], Submission | None]
-    """Returns the command to propose for a response, or None to retry later."""
+    """A callback that receives the other Raft group's response to this request. It returns a
+    command for the requesting leader to append to its own log, or None to retry the request later.
+    """
     is_urgent: bool = True
-    """Whether a client is waiting for that command. If not, it may be delayed for batching."""
+    """Whether a client is waiting for the command that the callback ``conclude`` returns. If not,
+    the leader may delay that command to batch it with others.
+    """
 
 
 class RunningScan(Protocol):
@@ -114,8 +124,11 @@ class StateMachine(Protocol):
     """Whether the last applied entry requests a hash of the resulting state."""
 
     effort: int
-    """The extra cost of all applied commands: the keys that range operations visited, plus one for
-    each KiB of overwritten or deleted values.
+    """A running total of the work that applied commands have done, used to limit how much is
+    applied at a time.
+
+    It grows by one for each key that a range operation visits, and by one for each KiB of
+    overwritten or deleted values.
     """
 
     def admit(self, submission: Submission) -> Error | None:
@@ -131,10 +144,11 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the list indexes of the client commands in `submissions` that must wait. A command
-        must wait if an earlier request is already waiting for the same keys and has priority.
+        """Return the list indexes of the commands in `submissions` that the leader must delay,
+        because earlier requests are queued for the same keys.
 
-        The result depends on the leader's memory, so ``apply`` must never use it.
+        The queue of requests is not replicated. Never call this method while applying a log entry,
+        or the replicas would diverge.
         """
         ...
 

@@ -109,9 +109,10 @@ class Configuration:
     members: tuple[Member, ...]
     next_replica: ReplicaId
     version: int = 0
-    """The version of the catalog's desired placement that this configuration implements.
+    """The version of the placement for which this configuration was made. A placement is the list
+    of nodes that should host a Raft group, according to the cluster's metadata.
 
-    A leader ignores older placements.
+    A leader ignores placements with a lower version.
     """
     write_quorum: int = 0
     """Voters needed to commit a write (see ``consensus/quorum.py``); 0 = a majority."""

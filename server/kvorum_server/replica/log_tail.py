@@ -1,9 +1,12 @@
-"""Entries committed during a snapshot transfer, kept on disk for the receiving replica.
+"""Keeps log entries on disk for a follower that is receiving a snapshot.
 
-The in-memory log may be compacted before a large snapshot has arrived. From the start of the first
-transfer, the leader therefore also stores each applied entry as a row in a separate space (key
-prefix). After its snapshot, the replica receives these entries and then continues from the log. No
-record refers to the space, so a restart deletes it.
+Sending a large snapshot takes time. Meanwhile, the leader may compact the entries that the follower
+needs next out of its in-memory log. From the start of the first transfer, the leader therefore also
+copies each applied entry into the storage engine, under a separate key prefix. After installing the
+snapshot, the follower receives these copies until it can continue from the in-memory log.
+
+The copies do not survive a restart, because startup deletes every key prefix that does not hold a
+replica's data.
 """
 
 from kvorum_server.consensus.log import entry_bytes

@@ -59,7 +59,9 @@ class SendAfterSync:
     replica: ReplicaId
     term: int
     last: tuple[int, int]
-    """Index and term of the last entry of the log when the write was made."""
+    """The (index, term) of the last log entry that is being synced, or (0, 0) if no entries are
+    being synced.
+    """
     messages: list[tuple[ReplicaId, ConsensusMessage]]
 
 
@@ -72,15 +74,20 @@ class TurnBudget:
 
     def __init__(self, config: Config) -> None:
         self.commands = config.apply_commands_max
-        """Commands to apply. Keys visited by range operations also count."""
+        """The number of commands that may still be applied in this batch of events. An expensive
+        command, such as a range delete, counts as several.
+        """
         self.points = config.apply_commands_max
-        """Single keys to read."""
+        """The number of single-key reads that may still run in this batch of events."""
         self.rows = SLICES_PER_TURN * config.scan_slice_rows
-        """Rows to read for ranges."""
+        """The number of storage rows that range queries may still read in this batch of events."""
         self.reply_bytes = config.turn_reply_bytes_max
-        """Bytes of query results."""
+        """The number of bytes of query results that may still be produced in this batch of events.
+        """
         self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
-        """Events to examine and deliver for watches."""
+        """The number of watch events that may still be read or delivered in this batch of events.
+        Delivering a large event counts as several.
+        """
 
 
 class Outbox:
@@ -157,8 +164,8 @@ class Outbox:
                 self.refusals[code] = self.refusals.get(code, 0) + 1
 
     def watched(self, connection: int) -> Watched:
-        """Return the object that collects the watch events and notifications to send to the client
-        `connection`. Create it on first use.
+        """Return the ``Watched`` buffer of outgoing watch events for the client connection with the
+        id `connection`. Create the buffer on first use.
         """
         watched = self.watchers.get(connection)
         if watched is None:

@@ -1,11 +1,14 @@
-"""Pending queries, from their arrival through the read-index round to the response.
+"""Queues and runs the queries (reads) of one replica.
 
-All linearizable queries that arrive together share one read-index token (Ongaro's thesis, 6.4), so
-one round of heartbeats serves hundreds of them. The core returns each token with an index, and its
-queries wait here until that index is applied.
+A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 
-On the leader, a query that is blocked by a transaction's lock also waits here. It is retried after
-the next entry, which is faster than a retry by the client.
+1. Queries that arrive together form a batch. The batch's id is called its *token*.
+2. The leader confirms its leadership with one round of heartbeats for the whole batch.
+3. The consensus algorithm reports the log index that the batch must see.
+4. The queries run once the replica has applied its log up to that index.
+
+On the leader, a query that is blocked by a transaction's lock also stays queued. The leader retries
+the query after applying the next log entry, which is faster than a retry by the client.
 """
 
 from collections import OrderedDict, deque
@@ -33,10 +36,14 @@ Without them, the client would resend the query to other nodes and finally close
 """
 
 RANGE_ROWS_MIN = 64
-"""The minimum cost of a range read, in rows."""
+"""The minimum number of rows that a range query counts as having read. The count is charged against
+``TurnBudget.rows``, the node's limit on rows read per batch of events.
+"""
 
 Waiting = tuple[int, int, Query, float]
-"""Connection, request id, query and arrival time."""
+"""A query that waits until the replica is up to date enough to run it: (connection id, request id,
+query, arrival time in seconds).
+"""
 
 
 class PendingRead:
@@ -118,7 +125,7 @@ class RoundRobin(Generic[Item]):
         self._paused.setdefault(connection, self._ready.pop(connection, deque()))
 
     def resume(self, connection: int) -> None:
-        """Let :meth:`take` return the items of the paused client `connection` again."""
+        """Undo :meth:`pause`, so that the queue of the client `connection` is served again."""
         queue = self._paused.pop(connection, None)
         if queue:
             self._ready[connection] = queue
@@ -163,7 +170,9 @@ class ReadQueue:
         self._locked: list[tuple[int, int, PendingRead]] = []
         """(connection, request id, read) of the queries blocked by locks, in arrival order."""
         self._locked_at = 0
-        """The applied index at which a query was last blocked."""
+        """The replica's applied log index when a transaction's lock last blocked any query. Blocked
+        queries are retried when the applied index changes.
+        """
         self._last_token = 0
         self.waiting = 0
 

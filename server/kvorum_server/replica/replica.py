@@ -1,9 +1,14 @@
-"""One replica of one group: it connects a consensus core, a state machine and pending requests.
+"""One replica of a Raft group: it connects consensus, the state machine and client requests.
 
-For each batch of events, the ReplicaManager first passes the replica its messages, ticks and write
-confirmations. The replica then proposes the admitted commands, moves the output of its consensus
-core into the :class:`Outbox`, applies the committed and durable entries, and replies to clients.
-Pending requests and rejections are handled in ``requests.py``.
+The node handles events in batches. For each batch, the ``ReplicaManager`` first passes the replica
+its incoming messages and timer ticks, and reports completed syncs of the write-ahead log. The
+replica then does the following:
+
+1. It appends the accepted client commands to its Raft log.
+2. It puts outgoing messages and new write-ahead log records into the :class:`Outbox`.
+3. It applies the entries that are committed and durable, and replies to their clients.
+
+``requests.py`` tracks pending requests and rejects invalid ones.
 """
 
 from collections import deque
@@ -60,10 +65,11 @@ BACKLOG_ENTRIES_MAX, BACKLOG_BYTES_MAX = 16, 4096
 next tick, to be applied together with later entries.
 """
 
+# A follower needs one batch to write new entries and one to acknowledge them after the sync. The
+# third allows for a batch that arrives during the sync.
 BACKLOG_TURNS_MAX = 3
-"""Consecutive batches of events for which applying committed entries may be postponed.
-
-That allows one batch to append, one to acknowledge, and one in between.
+"""The maximum number of consecutive batches of events in which a replica may postpone applying
+committed entries, so that network and disk I/O can go first.
 """
 
 
@@ -104,7 +110,9 @@ class Replica(ReplicaBase):
         self.was_removed = False
         """Whether a peer reported that this replica is no longer a member."""
         self.gone: set[ReplicaId] = set()
-        """Replicas whose nodes reported that they will never hold them."""
+        """The ids of other replicas in this group that no longer exist, as reported by the nodes
+        that were assigned to host them.
+        """
         self.waiting_for = ""
         """On the leader: what a pending membership change is waiting for."""
         self.checkpoint_index = self.applied[0]
@@ -117,7 +125,9 @@ class Replica(ReplicaBase):
         self._logged_role: dict[str, str | int] = {}
         """The last role change that was logged."""
         self.commit_delay_ms = 0
-        """On the leader: the log time between appending and applying its latest commands."""
+        """On the leader: the milliseconds from appending to applying the most recently applied
+        client commands.
+        """
 
     # --- Time ---
 
@@ -350,10 +360,10 @@ class Replica(ReplicaBase):
 
     @property
     def has_due_backlog(self) -> bool:
-        """Whether this replica has committed entries that it must apply now, instead of waiting for
-        more entries to apply them as one batch.
+        """Whether this replica has committed log entries that it should apply now.
 
-        A follower can postpone applying unless clients read or watch on it.
+        A follower may collect a few entries until the next timer tick, to apply them as one batch.
+        This property is False during that wait.
         """
         return bool(self._committed) and (
             self._backlog_is_due

@@ -1,9 +1,13 @@
-"""The client requests of one replica: admission, pending entries and rejections.
+"""Tracks the client requests of one replica, from their validation to their reply.
 
-Commands that arrive together become one log entry (see ``batching.py``). The leader records which
-clients have commands in each entry, and replies to them when it is applied. Queries wait in
-``reads.ReadQueue`` for their read round or, if they may be stale, until the current batch of events
-is applied. Every request gets exactly one reply, unless the node fails.
+Commands (writes) that arrive together become one log entry (see ``batching.py``). The leader
+records which clients have commands in each entry, and replies to them when the entry is applied.
+
+Queries (reads) wait in ``reads.ReadQueue``. A linearizable query waits until the leader has
+confirmed its leadership (Raft's ReadIndex). A query that accepts stale data waits only until the
+node has processed its current batch of events.
+
+Every request gets exactly one reply, unless the node fails.
 """
 
 from collections import Counter
@@ -81,10 +85,11 @@ class Requests:
         """The number of the node's own commands in flight, by kind (see ``_own_command``)."""
         self._own_new: list[Admitted] = []
         self.follow_ups: dict[bytes, Admitted] = {}
-        """The node's own commands that wait to be appended, by name.
+        """Commands that this node generated and has not yet appended to the Raft log, keyed by a
+        unique name.
 
-        They follow from other groups' responses, or are maintenance commands that found the log
-        full.
+        An example is the next step of a two-phase commit. A maintenance command, such as lease
+        expiry, also waits here if the Raft log has reached its size limit.
         """
         self._follow_ups_are_due = False
         self._log_was_full = False

@@ -136,12 +136,16 @@ class SnapshotSender:
         return self._unacknowledged[number - first]
 
     def acknowledge(self, next_number: int) -> bool:
-        """Record that the follower expects the snapshot chunk `next_number` next. Return False if
-        the transfer cannot continue, because the follower asks for the first chunk again after
-        acknowledging it.
+        """Record that the follower has received all snapshot chunks before the number
+        `next_number`.
+
+        Return False if the follower has lost the chunks that it acknowledged earlier, so that the
+        transfer must be abandoned. Otherwise return True.
         """
         first = self._unacknowledged[0].number if self._unacknowledged else self._produced
         if next_number < first or next_number > self._produced:
+            # Ignore an outdated or invalid number, except 0. A follower that requests chunk 0 again
+            # has started over, but acknowledged chunks are not kept and cannot be resent.
             return next_number != 0 or first == 0
         if next_number > first:
             self._idle_ticks = 0

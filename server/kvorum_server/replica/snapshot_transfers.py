@@ -34,20 +34,25 @@ UNLIMITED = 1 << 62
 """A budget that is larger than anything that can be sent in one tick."""
 
 CHUNKS_PER_TIMEOUT = 4
-"""Minimum chunks per timeout period, so that a small share of the rate never causes a timeout."""
+"""The minimum number of snapshot chunks that throttling lets through per
+``snapshot_timeout_ticks``. This keeps a throttled transfer from timing out.
+"""
 
 WANT_TICKS = 8
-"""Interval at which a replica without a state requests a snapshot."""
+"""The number of timer ticks between snapshot requests from a replica that has lost its state
+machine data.
+"""
 
 
 @dataclass(slots=True)
 class CatchUp:
-    """The progress of a follower that has installed a snapshot and is being sent the subsequent log
-    entries from their on-disk copy (``LogTail``).
-
-    It gets one request at a time until it reaches the in-memory log or times out.
+    """The leader's record of a follower that has installed a snapshot and still needs the log
+    entries after that snapshot. ``matched`` is the last log index that the follower has
+    acknowledged.
     """
 
+    # The leader reads these entries from its LogTail and sends one AppendRequest at a time. This
+    # ends when the leader's in-memory log has the follower's next entry, or on a timeout.
     matched: int
     is_due: bool = True
     idle_ticks: int = 0
@@ -60,9 +65,11 @@ class CatchUp:
             self.matched, self.is_due, self.idle_ticks = matched, True, 0
 
     def tick(self, timeout_ticks: int) -> bool:
-        """Count a timer tick in which the follower made no progress, and periodically schedule
-        resending the unacknowledged log entries. Return False after `timeout_ticks` such ticks in a
-        row, otherwise True.
+        """Count a timer tick in which the follower acknowledged no new log entries, and
+        periodically schedule a resend.
+
+        Return False if the follower has made no progress for `timeout_ticks` ticks. The caller
+        should then stop sending it entries.
         """
         self.idle_ticks += 1
         self.is_due |= self.idle_ticks % RESEND_TICKS == 0
@@ -93,9 +100,13 @@ class SnapshotTransfers:
         self._catching_up: dict[ReplicaId, CatchUp] = {}
         self._tail: LogTail | None = None
         self._tail_ticks = 0
-        """The ticks for which the tail is still kept after a follower has stopped using it."""
+        """The number of timer ticks until the leader may delete its ``LogTail``, the temporary copy
+        of log entries that followers need after a snapshot.
+        """
         self._catch_up_timeout_ticks = config.snapshot_timeout_ticks
-        """The timeout for followers that read the tail: that of the last completed snapshot."""
+        """The timeout, in timer ticks, for a follower that is fetching the log entries after a
+        snapshot. It equals the timeout of the last completed snapshot transfer.
+        """
         self.rebuilding: set[ReplicaId] = set()
         """Followers that need a snapshot because they lost their state, but not their log."""
         self._want_ticks = 0
@@ -193,8 +204,10 @@ class SnapshotTransfers:
                 replica.send(target, chunk, outbox)
 
     def _send_tail(self, target: ReplicaId, matched: int, outbox: Outbox) -> None:
-        """Send the follower `target` the log entries after the index `matched`. They are read from
-        ``LogTail``, the on-disk copy kept for followers that have just installed a snapshot.
+        """Send the follower `target` the next log entries after the index `matched`.
+
+        The entries come from ``LogTail``, which keeps copies of entries that the leader may already
+        have compacted out of its Raft log.
         """
         assert self._tail is not None, "catching up requires the tail"
         term, entries = self._tail.after(matched, self._config.append_bytes_max)
@@ -211,12 +224,12 @@ class SnapshotTransfers:
             self._tail.add(entry)
 
     def needed_from(self) -> int | None:
-        """Return the log index after which entries are still needed by followers that are receiving
-        a snapshot. Return None if none are needed.
-
-        The log is not compacted past this index unless it exceeds its memory limit. In that case,
-        followers get the entries from disk (see ``log_tail.py``).
+        """Return the highest index up to which the leader can compact its log without dropping
+        entries that a follower needs after its snapshot. Return None if no follower is receiving a
+        snapshot or catching up after one.
         """
+        # If the in-memory log exceeds its size limit, the caller compacts past this index anyway.
+        # Followers then get the entries from LogTail, which keeps a separate copy on disk.
         snapshots = [sender.meta.index for sender in self._senders.values()]
         return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
 
@@ -393,8 +406,9 @@ class SnapshotTransfers:
             self.receiver = None
 
     def take_abandoned(self) -> list[int]:
-        """Return the numbers of the storage key prefixes that snapshot transfers no longer use, and
-        clear that list. The caller should delete the rows under these prefixes.
+        """Return the integer key prefixes under which snapshot transfers have left obsolete rows in
+        the storage engine. Each prefix is returned only once, and the caller should delete its
+        rows.
         """
         spaces, self._abandoned_spaces = self._abandoned_spaces, []
         return spaces

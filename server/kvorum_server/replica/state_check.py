@@ -29,19 +29,29 @@ from kvorum_server.types import (
 )
 
 RESEND_TICKS = 40
-"""Interval at which a follower resends its hash and a leader repeats a lost proposal."""
+"""The number of timer ticks between retries in a consistency check, which compares hashes of the
+replicas' data.
+
+After this interval, a follower resends its hash to the leader. A leader proposes the check again if
+its log entry was lost.
+"""
 
 RESENDS = 10
 """Maximum number of times that a follower sends its hash."""
 
 WAIT_TICKS_MIN = 40
-"""The leader waits this long for the other hashes, plus twice the time that its own took."""
+"""The minimum timeout, in timer ticks, for followers to report the hash of their data in a
+consistency check.
+
+The leader adds twice the time that it needed to hash its own data.
+"""
 
 LONG_HASH_MS, LONG_HASH_FACTOR = 60_000, 10
-"""If hashing took longer than a minute, the interval is at least ten times that duration.
+"""A threshold (ms) and a factor that make consistency checks less frequent on large replicas.
 
-Otherwise a large replica would hash continuously. That adds latency, and the open engine snapshot
-keeps obsolete files on the disk.
+If hashing a replica's data takes longer than ``LONG_HASH_MS``, the interval between checks is at
+least ``LONG_HASH_FACTOR`` times the hashing time. Otherwise a large replica would hash
+continuously, which adds latency and keeps RocksDB from deleting obsolete files.
 """
 
 SOON = 10
@@ -163,7 +173,8 @@ class StateCheck:
         self._entry = (0, 0)
         """Index and stamp of the last applied entry that started a consistency check."""
         self._hashes: dict[ReplicaId, int] = {}
-        """On the leader: the followers' hashes for the latest check that any of them has reported.
+        """On the leader: the hash that each follower computed over its data, by replica id. Only
+        the hashes of the most recently reported consistency check are kept.
         """
         self._hashes_index = 0
         self._has_changed = False

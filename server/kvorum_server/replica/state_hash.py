@@ -1,8 +1,12 @@
-"""A hash of a replica's whole state, for comparing replicas.
+"""Computes a hash of a replica's data, so that the replicas of a group can be compared.
 
-The hash is the sum, modulo 2^64, of a 64-bit BLAKE2b hash of each *shared* row. A row's hash covers
-its table, key, key length and value, but not the node-specific space number. The sum is independent
-of row order. Two different states have the same hash with probability 2^-64.
+The hash covers the storage rows that must be equal on all replicas, which are called *shared* rows.
+Compacted history is not shared, because each replica deletes it at its own pace.
+
+Each shared row gets a 64-bit BLAKE2b hash of its table, key, key length and value. The first four
+bytes of the storage key are left out, because this prefix differs between nodes. The result is the
+sum of the row hashes modulo 2^64, so it is independent of row order. Two different states have the
+same hash with probability 2^-64.
 """
 
 from collections.abc import Iterator

@@ -11,7 +11,10 @@ from kvorum_server.events import Served
 from kvorum_server.types import GroupId
 
 Moments = tuple[float, float, float, float]
-"""The times of a request, as in ``Served``: arrived, taken, durable, agreed."""
+"""The four times, in seconds, at which a request arrived, started to be processed, was synced to
+the leader's disk, and was committed. For a read, the third is 0 and the fourth is the time at which
+the read was allowed to run.
+"""
 
 ERROR = b"\n"
 """The first byte of an encoded Result that is an error."""
@@ -126,10 +129,7 @@ class ServedRequests:
         return served
 
     def take(self) -> list[Served]:
-        """Return the counts and timings of the completed requests, for metrics. There is one item
-        for each combination of Raft group, operation and arrival time.
-
-        The items are in the order in which they were first recorded. This method does not clear
-        them.
+        """Return the counts and timings of all requests that this object has recorded, for metrics.
+        The records are in order of creation, and are not cleared.
         """
         return list(self._of.values())
