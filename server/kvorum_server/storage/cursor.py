@@ -13,11 +13,16 @@ from rocksdict import RdictIter
 from kvorum_server.storage.gaps import Gaps
 
 TOMBSTONES_MAX = 100
-"""Stepping over this many tombstones is cheap, even when RocksDB is busy."""
+"""The number of consecutive deleted keys (tombstones) that a scan steps over one by one. A longer
+run is remembered, so that later scans can jump over it. Stepping over this many is cheap, even when
+RocksDB is busy.
+"""
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""Returns the key ranges that a scan may skip, or None if the engine was written to meanwhile."""
+"""The type of a callback that returns the key ranges presently known to be empty, which a scan may
+skip. The callback returns None if the database was written to after the scan started.
+"""
 
 
 class Cursor:

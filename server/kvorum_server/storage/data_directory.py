@@ -41,7 +41,9 @@ IDENTITY_FILE = "identity.txt"
 ENGINE_FILE = "CURRENT"
 """A file that every RocksDB directory contains."""
 DISK_FILE = "lost+found"
-"""An entry that even an empty file system contains."""
+"""The name of a directory that even a newly formatted file system contains. It is ignored when
+checking whether RocksDB's directory is empty.
+"""
 
 _OWNER = re.compile(r"[0-9a-f]{16}")
 _QUARANTINE = re.compile(r"quarantine-([1-9][0-9]{0,8})")

@@ -1,9 +1,12 @@
-"""The interface of the storage engine: an ordered table of byte rows that holds replica state.
+"""The interface of the storage engine: a sorted key-value store that holds the replicas' data.
 
-One engine serves all replicas of a node. The first four bytes of a row key are the *space* of its
-replica. Each turn writes the rows and applied indexes of all groups in one batch, so data and
-applied index always match. After a crash, the engine holds a prefix of its batches that includes
-the last completed ``flush``. The rest is replayed from the write-ahead log.
+A key-value pair is called a *row*. One engine serves all replicas of a node. Each row key starts
+with a four-byte integer, the *space*, which identifies the replica that owns the row.
+
+The node writes the changed rows and the applied log indexes of all its replicas in one atomic
+batch, so the data always matches the applied index. A crash can lose only the most recent batches,
+and never one that was written before the last completed ``flush``. The node restores the lost
+changes by replaying the write-ahead log.
 """
 
 from collections.abc import Iterator, Mapping
@@ -11,12 +14,16 @@ from dataclasses import dataclass
 from typing import Protocol
 
 ROW_BYTES = 1024
-"""Work that is limited to a number of rows counts this many bytes of a row as one more row."""
+"""The number of bytes that count as one extra row when a task, such as a scan, may process only a
+limited number of rows. For example, a row of 3 KiB counts as four rows.
+"""
 
 SPACE_BYTES = 4
 
 RESERVED_SPACE = 0xFFFFFFFF
-"""The highest row key prefix, which stores the engine's format number instead of a replica."""
+"""The highest four-byte key prefix, which no replica may use. The storage engine stores its format
+version under this prefix.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,7 +112,9 @@ class WalDamage(StorageError):
 
     def __init__(self, file: str, offset: int, reason: str) -> None:
         self.found = f"{file} at byte {offset}: {reason}"
-        """The location and reason, without the remedy."""
+        """A description of the corruption in the write-ahead log: the file, the byte offset and the
+        reason.
+        """
         super().__init__(f"write-ahead log damaged: {self.found}; {REMEDY}")
         self.file = file
         self.offset = offset

@@ -1,9 +1,13 @@
-"""Records the newest allocated log segment in a separate file.
+"""Detects that the newest files (segments) of the write-ahead log are missing.
 
 A log that has lost its newest segments looks like a shorter log, because older segments do not
-refer to newer ones. The extent file detects such a loss. It also stores the boot count of its
-writer: if an older release that does not maintain the file has run since, the file is stale and is
-ignored.
+refer to newer ones. A separate file named ``extent`` therefore records the number of the newest
+segment.
+
+Older releases do not update ``extent``, so the file can be outdated after a downgrade. To detect
+this, the file also stores how many times the node had started. Every release counts those starts in
+the log. If the log has the higher count, the node has run without updating ``extent``, and the file
+is ignored.
 """
 
 import struct
@@ -18,7 +22,11 @@ EXTENT_FILE = "extent"
 _NOTE = struct.Struct(">QQ")
 _USED_BYTES = _NOTE.size + 4
 EXTENT_BYTES = 4096
-"""The file size. Release 0.1.0's `recover` sizes new segments like the smallest log file."""
+"""The size in bytes of the file named ``extent``. Most of the file is padding.
+
+The padding is for ``kvorum-server recover`` of release 0.1.0. That command gives new log segments
+the size of the smallest file in the log directory, so no file there may be tiny.
+"""
 
 
 class Extent:
@@ -83,12 +91,11 @@ def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> i
     """Return the number of the first file that is missing from the end of the write-ahead log, or
     None if no such loss is detected.
 
-    `segments` holds the numbers of the log files found on disk. The highest number to expect is
-    read from a separate file named ``extent``. If ``extent`` is absent, corrupt or outdated, the
-    result is None.
+    `segments` holds the numbers of the log files found on disk. `boot` is the number of node starts
+    that these files record.
 
-    `boot` is the number of times that the node has started, according to the log. ``extent`` is
-    outdated if it was written during an earlier run of the node.
+    The highest file number to expect is read from a separate file named ``extent``. If ``extent``
+    is absent, corrupt or outdated, the result is None.
     """
     if EXTENT_FILE not in disk.names():
         return None
@@ -99,6 +106,8 @@ def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> i
         return None
     noted_boot, segment = _NOTE.unpack(note)
     newest = max(segments, default=0)
+    # If the log records more starts than `extent` does, the node has run without updating that
+    # file, for example under an older release. The recorded segment number is then outdated.
     return newest + 1 if noted_boot >= boot and newest < segment else None
 
 

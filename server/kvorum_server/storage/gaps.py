@@ -42,17 +42,18 @@ class Gaps:
         return max(key, self._ends[index]) if index >= 0 else key
 
     def backwards(self, key: bytes) -> bytes:
-        """Return the key to which a reverse scan can jump from `key` in order to skip deleted keys.
+        """Return the key to which a reverse scan of the keys below `key` can jump in order to skip
+        deleted keys.
 
-        If this object holds a range of deleted keys [start, end) with ``start < key <= end``,
-        return ``start``. Otherwise return `key`.
+        If the keys just below `key` are in a known range of deleted keys, return the start of that
+        range. Otherwise return `key`.
         """
         index = bisect_left(self._starts, key) - 1
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the end of the last known range of deleted keys that ends between the keys `start`
-        and `key`, inclusive. Return `start` if there is no such range.
+        """Return the largest key from `start` to `key`, inclusive, at which a known range of
+        deleted keys ends. Return `start` if there is none.
         """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start

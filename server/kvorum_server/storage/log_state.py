@@ -1,8 +1,15 @@
-"""The state that results from applying the records of the write-ahead log.
+"""Tracks the metadata that results from replaying the records of the write-ahead log.
 
-The *live state* is everything that the records define except the entries: the node's identity and,
-for each replica, its hard state, log bounds, space and checkpoint. It is small, so every segment
-starts with a copy, which allows earlier segments to be deleted.
+This metadata is called the *live state*. It is everything that the log stores except the Raft log
+entries. It includes the node's identity and, for each replica:
+
+- The term, vote and commit index.
+- The first and last index of the Raft log.
+- The *space*: an integer that prefixes the replica's keys in the storage engine.
+- The *checkpoint*: the log index up to which the storage engine has saved the replica's data.
+
+The live state is small, so every log file (segment) starts with a copy. This allows earlier
+segments to be deleted.
 """
 
 import struct
@@ -45,8 +52,9 @@ class ReplicaState:
     lists the entries that an operator has marked to be applied as no-ops, as a mapping from index
     to checksum.
 
-    The replica's state machine data is stored under the key prefix number ``space``, and is on disk
-    up to the log index ``checkpoint_index``. If ``state_lost`` is true, that data is unusable.
+    ``space`` is an integer that prefixes the replica's keys in RocksDB. The replica's data there is
+    on disk up to the log index ``checkpoint_index``. If ``state_lost`` is true, that data is
+    unusable.
     """
 
     replica: ReplicaId

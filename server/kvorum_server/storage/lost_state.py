@@ -1,12 +1,13 @@
-"""Startup of a node whose rows are lost but whose log is intact.
+"""Starts a node whose RocksDB data is lost but whose write-ahead log is intact.
 
-The state is a function of the log, so a replica with an untruncated log rebuilds it locally. If the
-log was truncated, the replica starts as *rebuilding*: it keeps its identity, log and vote, and gets
-a snapshot from a peer (see ``replica/snapshot_transfers.py``). If there is no other voter, only a
-backup can help, and the node must report that before it moves any files.
+A replica whose Raft log was never compacted rebuilds its data by replaying that log. Any other
+replica starts as *rebuilding*: it keeps its identity, log and vote, and gets a snapshot from a peer
+(see ``replica/snapshot_transfers.py``). If its group has no other voter, only a backup can restore
+the data. The node must report that case before it moves any files into quarantine.
 
-The first write records the loss durably (``StateLost``), so after a crash the replica is still
-rebuilding and never serves a partial state.
+The node's first write to the write-ahead log includes a ``StateLost`` record for each affected
+replica. If the node crashes while waiting for a snapshot, the replica is therefore still rebuilding
+after the restart, and never serves partial data.
 """
 
 from collections.abc import Mapping

@@ -13,7 +13,9 @@ from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 from kvorum_server.config import MIB
 
 RANGE_BYTES_MAX = 256 * MIB
-"""The size of the SST files in one key range. Automatic compactions run between two ranges."""
+"""The approximate maximum size, in bytes, of the SST files that one step of a manual compaction
+rewrites. RocksDB can run its automatic compactions after each step.
+"""
 
 
 class ManualCompaction:

@@ -106,7 +106,7 @@ class MemoryEngine:
         """Do nothing, because this storage engine keeps its data only in memory."""
 
     def drop(self, space: int) -> None:
-        """Delete all rows of one replica. `space` is the number of that replica's key prefix."""
+        """Delete one replica's rows: those whose keys start with the 4-byte integer `space`."""
         start, end = space_prefix(space), space_prefix(space + 1)
         self.write(dict.fromkeys(key for key, _ in self.scan(start, end)))
 

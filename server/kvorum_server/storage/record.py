@@ -172,7 +172,7 @@ class LogCut:
     """Records that a replica has discarded its log entries up to ``index`` (log compaction). The
     state that results from those entries is already on disk.
 
-    ``configuration`` is the one in effect at that index.
+    ``configuration`` is the Raft group's membership at ``index``.
     """
 
     group: GroupId

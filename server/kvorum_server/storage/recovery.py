@@ -79,8 +79,7 @@ class Recovered:
     replica id that this node has removed. ``torn_bytes`` is the size of the unacknowledged writes
     that were truncated from the end of the log.
 
-    ``end`` is the position at which the log ended before startup appended to it. Peers use that
-    position to detect that the node was started from an old copy of its data directory.
+    ``end`` is the position at which the log ended when the node opened it.
     """
 
     identity: NodeId
@@ -90,6 +89,8 @@ class Recovered:
     retired: dict[GroupId, ReplicaId]
     torn_bytes: int
     fresh: bool
+    # The node sends `end` in its handshake with each peer. If a peer has seen a later position from
+    # this node before, the data directory is an old copy, and the peer rejects the node.
     end: Position
 
 
@@ -172,7 +173,11 @@ class LogReader:
     end: Position = _NOWHERE
     claim: Position = _NOWHERE
     suspect: tuple[str, int, str] | None = None
-    """The (file, offset, reason) to report if synced data turns out to be lost."""
+    """The (file name, offset, reason) of the first break between two files of the write-ahead log,
+    or None if each file continues the previous one.
+
+    A crash can cause such a break, so it is reported as corruption only if synced data is missing.
+    """
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
         """Read all segment files of the write-ahead log without changing them. Return the open
@@ -321,8 +326,9 @@ def read_back(
     """Read the Raft log entries of `groups` from the write-ahead log files `segments`, and return
     the entries by group. Compacted and replaced entries are omitted.
 
-    `live` and `state` describe the current contents of the write-ahead log. The caller must sync
-    the log first, and must pass every file that holds current entries of `groups`.
+    `live` records which file holds each entry. `state` records how far each group has compacted its
+    log. The caller must sync the write-ahead log first, and must pass every file that holds current
+    entries of `groups`.
 
     Raise WalDamage if an entry is missing or corrupt. Raise OSError if a file cannot be read.
     """
@@ -417,13 +423,10 @@ def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
     """Repair the write-ahead log file `found` after a crash: overwrite any partial write with
     zeros, and sync the file. Return the size of the partial write in bytes.
 
-    `end` is the position at which the intact log ends. Before the log is used, all data after `end`
-    must be erased, including later files. Otherwise an old write that survived there could later
-    appear to follow a new write.
+    `claim` is the position up to which the log is known to be synced. `end` is the position at
+    which the intact log ends.
 
-    `claim` is the last position that is known to be synced. Intact writes between `claim` and `end`
-    are kept, but they may exist only in the page cache. They are written again and synced, so that
-    the next start finds the same log.
+    This function repairs only one file. The caller must delete any later files that contain data.
     """
     if found.number < claim.segment:
         return 0
@@ -431,9 +434,13 @@ def _repair_segment(found: SegmentFile, claim: Position, end: Position) -> int:
     data = found.file.read(start, found.size_bytes - start)
     torn_bytes = 0
     if found.number == end.segment:
+        # All data after `end` must be erased, here and in later files. Otherwise an old write that
+        # survived there could later appear to follow a new write.
         intact_bytes = end.offset - start
         torn_bytes = len(data[intact_bytes:].rstrip(b"\0"))
         data = data[:intact_bytes] + bytes(len(data) - intact_bytes)
+    # The intact writes between `claim` and `end` may exist only in the page cache. Write them again
+    # and sync them, so that the next start finds the same log.
     found.file.write(start, data)
     found.file.sync()
     return torn_bytes

@@ -434,9 +434,10 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor) -> None:
-        """Make this snapshot read through the RocksDB iterator in `cursor` instead of from the live
-        database. The storage engine calls this before its next write, so that the snapshot does not
-        see that write.
+        """Freeze this snapshot's view of the database. All later reads use `cursor`, a wrapper
+        around RocksDB iterators that do not see new writes.
+
+        The storage engine calls this just before its next write.
         """
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"

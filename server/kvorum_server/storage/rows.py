@@ -1,7 +1,15 @@
-"""The row key layout that all state machines share, and the meta row.
+"""Defines the layout of the storage keys that all state machines use.
 
-A row key is ``space(4) table(1) rest``. A user key in the rest is *escaped*: each zero byte becomes
-``00 FF``, and ``00 01`` terminates it. Each state machine defines the contents of its own tables.
+A key-value pair in the storage engine is called a *row*. Its key has three parts:
+
+1. The *space* (4 bytes): an integer that identifies the replica that owns the row.
+2. The *table* (1 byte): the kind of row.
+3. The rest, which each state machine defines for its own tables.
+
+A user key in the third part is *escaped*: each zero byte becomes ``00 FF``, and ``00 01``
+terminates the key.
+
+This module also defines ``MetaRow``, the row that records how far a replica has applied its log.
 """
 
 import enum
@@ -21,8 +29,8 @@ FORMAT_2_LEVEL = 5
 CLEARED = b"cleared"
 """The key suffix of the row that records how far a replica has deleted compacted history.
 
-This is the only row that is local to a replica. All others are determined by the log (see
-``state_hash.py``).
+Each replica deletes that history at its own pace, so this row may differ between replicas. It is
+therefore left out when their data is compared (see ``state_hash.py``).
 """
 
 PREFIX_BYTES = SPACE_BYTES + 1

@@ -1,18 +1,27 @@
-"""Encodes and decodes the bytes of a log segment. ``wal.py`` explains the design.
+"""Encodes and decodes a *segment*, which is one file of the write-ahead log.
 
-A segment is a *prefix*, a sequence of writes, and zeros. A *write* is atomic: it has a claim frame
-with the total length, then one frame per record. Integers are little-endian::
+A segment consists of a header (the *prefix*), a sequence of atomic *writes*, and zeros. A write
+consists of checksummed *frames*: one *claim* frame, then one frame per record. The claim frame
+states how far the log was synced before this write, so that recovery can detect lost data.
+
+The first write of a segment has a *start* frame after its claim frame. The remaining frames of that
+write hold a copy of the node's current metadata (see ``log_state.py``).
+
+Sizes are in bytes, and integers are little-endian::
 
     prefix (32)   b"kvorumwl", format number (4), segment number (8), size of the file (8),
-                  CRC-32C of those 28 bytes (4); magic, format and checksum stay in every format
+                  CRC-32C of those 28 bytes (4)
     frame (24+)   CRC-32C (4), body length (4), kind (1), zero (3), group (4), replica (8), body
-    claim body    segment (8) and offset (8) that were durable before this write, its length (8)
-    start body    where the writes of the segment before this one end (8); 0 in the first segment
+    claim body    segment (8) and offset (8) up to which the log was synced,
+                  total length of this write (8)
+    start body    offset at which the previous segment's writes end (8); 0 in the first segment
 
-The first write of a segment holds a start frame and the live state of the log at that point.
+Every future format must keep the prefix's magic bytes, format number and checksum in place.
 
 A frame's checksum covers the segment number, the frame's offset and the rest of the frame. A frame
 that was written to the wrong place or left over from an older file is therefore invalid.
+
+``wal.py`` explains the design.
 """
 
 import struct

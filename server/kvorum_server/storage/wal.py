@@ -1,7 +1,7 @@
 """The write-ahead log, which makes a node's votes and entries durable.
 
-All replicas of a node share one log, so one fdatasync makes a turn durable for all groups. The log
-is replayed only at startup; a follower that needs older entries gets a snapshot.
+All replicas of a node share one log, so one fdatasync covers the new records of all Raft groups.
+The log is replayed only at startup; a follower that needs older entries gets a snapshot.
 
 This module writes the log. ``record.py`` defines the records, ``segment.py`` the file format,
 ``log_state.py`` the resulting state, and ``recovery.py`` reads the log and detects corruption.
@@ -38,10 +38,17 @@ from kvorum_server.types import GroupId
 __all__ = ["SPARE_SEGMENTS", "Position", "Recovered", "RecoveredReplica", "WriteAheadLog"]
 
 SPARE_SEGMENTS = 2
-"""The number of preallocated segments, which let a full node log operations that free space."""
+"""The number of empty write-ahead log files that are preallocated. When the disk is full, these
+files let the node still record operations that free space.
+"""
 
 MOVED_PART = 4
-"""Old entries are copied to the end of the log if their segments are at most 1/N of its size."""
+"""The divisor that limits how much old data is copied within the write-ahead log.
+
+To delete its oldest file, the log copies the entries that are still needed to its newest file. It
+does so only if the files that hold those entries make up at most ``1 / MOVED_PART`` of the log's
+total size.
+"""
 
 
 class WriteAheadLog:
@@ -53,24 +60,24 @@ class WriteAheadLog:
         prefix | write | write | ... | write | zeros
 
     The *prefix* is a header with the format version, the segment number and the file size. A newer
-    format is rejected with an error. The prefix is synced before the file gets its name. A file
-    that lacks it, or is shorter than the stated size, is therefore corrupt, even if it is still
-    unused.
+    format is rejected with an error. Segments are created atomically, so a file without a prefix or
+    with the wrong size is corrupt, even if it is still unused.
 
-    A *write* is the result of one ``append``: a claim, then the records, each with a checksum.
-    Recovery accepts all of its records or none. A write never spans segments. If it does not fit,
-    it starts the next segment, which is made larger than usual if necessary.
+    A *write* holds the records of one ``append``, each with a checksum. Recovery accepts all of
+    these records or none. A write never spans segments. If it does not fit, it starts the next
+    segment, which is made larger than usual if necessary.
 
-    A *claim* is the position up to which the log was durable when the write was made. It costs 48
-    bytes, and lets recovery determine whether unreadable data may have been acknowledged.
+    Each write starts with a 48-byte *claim*: the position up to which the log was already synced.
+    Claims let recovery determine whether unreadable data may have been acknowledged. When the log
+    is idle, the method :meth:`claim` writes a claim without any records.
 
     The first write of a segment records where the previous segment ended. It also repeats all
     current metadata: the node's identity, the removed replicas, and each replica's
     ``ReplicaState``. Older segments are therefore needed only for their Raft log entries.
 
-    ``append`` and ``claim`` run in the node's main thread, and ``sync`` runs in a background
-    thread. The caller must ensure that these calls never overlap, which an assertion checks.
-    Properties may be read at any time.
+    The methods ``append`` and ``claim`` run in the node's main thread, and ``sync`` runs in a
+    background thread. The caller must ensure that these calls never overlap, which an assertion
+    checks. Properties may be read at any time.
     """
 
     __slots__ = (
@@ -474,11 +481,11 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Find the Raft groups whose entries prevent the deletion of the oldest write-ahead log
-        file. Return these groups and all files that hold their uncompacted entries.
+        """Return the Raft groups that still need the oldest write-ahead log file, and all files
+        that hold their uncompacted entries.
 
-        The caller copies all of those entries to the end of the log. Return no groups and no files
-        if that copy is unnecessary or too expensive.
+        The caller copies those entries to the newest file, so that the oldest file can be deleted.
+        Both results are empty if copying is unnecessary or too expensive.
         """
         if len(self._segments) == 1:
             return frozenset(), []
