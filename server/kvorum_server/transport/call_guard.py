@@ -1,8 +1,11 @@
-"""Authorization of calls when auth is enabled: one table for frames, gRPC and HTTP.
+"""Decides whether a client may call a method when authentication is enabled.
 
-This module checks only the permission that the method itself requires. ``multigroup/access.py``
-checks each request inside a call. A test compares the table with the one in
+The table ``REQUIREMENTS`` lists the permission that each method or HTTP path requires. The same
+table applies to gRPC, HTTP and kvorum's own TCP protocol. A test compares it with the table in
 ``docs/operate/security.md``.
+
+A call can carry many requests, such as reads and writes of keys. ``multigroup/access.py`` checks
+the permissions for each of those requests.
 """
 
 import enum
@@ -73,11 +76,11 @@ REQUIREMENTS: Mapping[str, Capability | NoLogin | None] = {
     "/v1/openapi.json": NoLogin.PUBLIC,
     "/": NoLogin.PUBLIC,
 }
-"""The requirement of each method or HTTP path.
+"""Maps each RPC method or HTTP path to the login or permission that a caller needs.
 
-``*`` matches all methods of a service, or all keys. ``/`` matches the dashboard's login and static
-files, which contain no cluster data. Reflection is open because it exposes only the public schema,
-and grpcurl calls it before logging in.
+``Service/*`` matches all methods of a service, and ``/v1/kv/*`` matches the URL of any stored key.
+``/`` matches the dashboard's login and static files, which contain no cluster data. gRPC reflection
+is public because it exposes only the public schema, and grpcurl calls it before logging in.
 """
 
 
@@ -92,7 +95,11 @@ class AuditWriter(Protocol):
 
 
 INTERNAL_TOKEN_SECONDS = 10 * 365 * 86_400
-"""Lifetime of internal tokens. They are sent only to other nodes, and end with their user."""
+"""The lifetime, in seconds, of the tokens with which a node forwards requests on behalf of a user.
+
+The lifetime can be long because these tokens are sent only to cluster nodes, and become invalid
+when the user is deleted.
+"""
 
 Authorize: TypeAlias = Callable[[str, RemoteCaller], Error | None]
 """Returns the error for a caller that may not use a method or path, or None."""
@@ -142,9 +149,8 @@ class CallGuard:
         return None if isinstance(identity, Error) else identity
 
     def token(self, identity: Identity | None) -> str:
-        """Return a short-lived authentication token with which this node sends requests on behalf
-        of the user `identity`. Return an empty string if there is no user or no token can be
-        issued.
+        """Return an authentication token with which this node sends requests on behalf of the user
+        `identity`. Return an empty string if there is no user or no token can be issued.
         """
         if identity is None or not self._access.can_issue:
             return ""

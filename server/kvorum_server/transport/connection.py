@@ -29,12 +29,10 @@ class Connection:
     """Tracks an incoming connection: the client's address and credentials, and the deadline for its
     first request.
 
-    `name` is the remote socket address. It is passed in because the peer may disconnect at any
-    time. `drop` is a callback that closes the connection while it is still being set up, for
-    example during the TLS handshake.
+    `name` is the client's socket address, as returned by ``accept``. `drop` is a callback that
+    closes the connection while it is still being set up, for example during the TLS handshake.
 
-    The owner must call :meth:`reached` when the setup is complete, and :meth:`ended` when the
-    connection closes.
+    Call :meth:`reached` when the setup is complete, and :meth:`ended` when the connection closes.
     """
 
     def __init__(
@@ -46,8 +44,11 @@ class Connection:
         drop: Callable[[], object],
         on_end: Callable[["Connection"], object] = lambda _: None,
     ) -> None:
+        # The address is a parameter because it cannot be read from the socket after a disconnect.
         self.caller = RemoteCaller(written(name))
-        """The certificate names are filled in by :meth:`reached`."""
+        """The client's address and, after the TLS handshake, the user or node name from the
+        client's certificate.
+        """
         self._entry = UnauthenticatedConnection(network_of(name[0]), drop)
         self._unauthenticated = unauthenticated
         self._tls_policy = tls_policy
@@ -120,8 +121,8 @@ class Connection:
         """Record that the server has accepted a call of `method` on this connection, and cancel the
         timeout for the first request. Idempotent.
 
-        If `method` requires authentication, also try to mark the connection as authenticated. The
-        server never closes a marked connection to make space for a new one.
+        If `method` requires authentication, also protect the connection from being closed to make
+        space for new ones. Only a limited number of client connections get this protection.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)

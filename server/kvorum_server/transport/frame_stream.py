@@ -22,7 +22,9 @@ class QueuedStream(ABC, Generic[Item]):
     __slots__ = ("_is_write_requested", "_items", "is_closed", "waiting_bytes", "wake")
 
     batches_writes: ClassVar[bool] = True
-    """Whether writes are deferred so that later items of the same turn share the frame."""
+    """Whether the stream delays writing until the next event loop iteration, so that messages
+    queued in the meantime are sent together.
+    """
 
     def __init__(self) -> None:
         self._items: list[Item] = []

@@ -31,7 +31,11 @@ from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 BACKLOG = 1024
 """The length of the kernel's accept queue."""
 ACCEPT_BATCH = 16
-"""Connections accepted per loop iteration, so that each can send a request before it is evicted."""
+"""The maximum number of connections to accept per event loop iteration.
+
+When too many connections are unauthenticated, the node closes the oldest ones. Accepting only a few
+at a time lets a client send its first request before newer connections displace it.
+"""
 ACCEPT_AGAIN_SECONDS = 0.1
 """The delay after ``accept`` failed for lack of file descriptors or memory."""
 NO_SUCH_FAMILY = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)

@@ -14,7 +14,9 @@ from kvorum_server.config import Config, ConfigError
 AnyStream: TypeAlias = Stream | grpc_stream.GrpcStream
 Dial: TypeAlias = Callable[..., Awaitable[AnyStream]]
 DIALS: Mapping[str, Dial] = {"frames": stream.dial, "grpc": grpc_stream.dial}
-"""Keyed by the value of the option ``peer_transport``."""
+"""Maps each value of the option ``peer_transport`` to the function that opens a stream to another
+node with that protocol.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,8 +48,12 @@ class FileBudget:
 
     @classmethod
     def of(cls, config: Config, limit: int | None = None) -> Self:
-        """Return how many incoming connections each of the node's ports may have, if the process
-        may open `limit` files. The default for `limit` is the current limit of this process.
+        """Divide a limit of `limit` open files among the node's listening ports. The default for
+        `limit` is the current limit of this process.
+
+        The result holds the maximum number of connections to the main port (``main``), to the
+        optional port for health checks and metrics (``probes``), and to the optional DNS port
+        (``dns``).
 
         >>> FileBudget.of(Config(), 1024)
         FileBudget(limit=1024, main=624, probes=0, dns=0)

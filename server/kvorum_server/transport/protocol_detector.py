@@ -20,7 +20,9 @@ HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b
 """The prefixes of an HTTP/1.1 connection. HTTP/2 starts with ``PRI ``."""
 TLS_HANDSHAKE = b"\x16"
 OPENING_BYTES_MAX = 300
-"""Enough for a method name and a token of 200 characters."""
+"""The maximum length, in bytes, of the first line that a client sends in kvorum's own protocol.
+This is enough for a method name and an authentication token of 200 characters.
+"""
 BYTES_PER_SECOND_MIN = 256 << 10
 """The minimum rate at which a large first frame must arrive."""
 
@@ -47,8 +49,8 @@ class Opening:
 
 
 class Routes(Protocol):
-    """The interface that passes a new connection to the server for its protocol, once that protocol
-    has been detected.
+    """The interface for handing a new connection to one of the node's three servers: HTTP/1.1,
+    HTTP/2, or kvorum's own frame protocol.
     """
 
     def has(self, method: str) -> bool:
@@ -91,7 +93,9 @@ class ProtocolDetector(asyncio.Protocol):
         """The payload size of the first frame."""
         self._transport: asyncio.Transport
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when the connection is closed or handed over."""
+        """A future that completes when the connection closes, or when its protocol has been
+        detected and the matching server takes over.
+        """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Store `transport`, and record the TLS status and certificate names of the

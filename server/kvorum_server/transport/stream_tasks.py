@@ -17,12 +17,17 @@ from kvorum_server.transport.framed_calls import FramedCall
 from kvorum_server.transport.http2.task_call import TaskCall
 
 Direct: TypeAlias = Stream | FramedCall | TaskCall
-"""Transports that can deliver and send frames without a task."""
+"""The transport types that pass received frames to a callback and can send frames without
+``await``. They avoid waking an asyncio task for each frame.
+"""
 
 
 class Wakeup:
-    """Handles newly queued output of a stream: writes it directly while the transport's buffer has
-    space, and otherwise wakes the stream's writer task.
+    """Gets a stream's queued messages written to its transport.
+
+    The stream notifies this object whenever a message is queued. If the transport's buffer has
+    space, this object writes the message itself, which is faster than waking a task. Otherwise it
+    wakes the stream's writer task, which waits for space.
     """
 
     __slots__ = ("_is_scheduled", "_loop", "_rest", "_stream", "_transport", "_waiting")
@@ -34,7 +39,7 @@ class Wakeup:
         self._waiting: asyncio.Future[None] | None = None
         self._is_scheduled = False
         self._rest: Iterator[bytes] | None = None
-        """The remaining frames after the transport became full."""
+        """The frames that were not yet written when the transport's buffer became full, or None."""
         stream.wake = self._wake
 
     def _wake(self) -> None:

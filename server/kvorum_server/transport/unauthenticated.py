@@ -30,7 +30,9 @@ class UnauthenticatedConnection:
     drop: Callable[[], object]
     """Closes the connection."""
     buffered_bytes: int = 0
-    """The buffered size of the first request."""
+    """The number of bytes of this connection's first request that are held in memory. It is 0 once
+    the client has authenticated.
+    """
     files: int = 1
 
 
@@ -38,9 +40,9 @@ class UnauthenticatedConnections:
     """Limits the number and memory use of unauthenticated connections, and the file descriptors of
     all incoming connections.
 
-    When a limit is exceeded, :meth:`enter` and :meth:`buffer` return the unauthenticated
-    connections that the caller must close. This object stops tracking the returned connections, and
-    counts them in ``rejections``.
+    Call :meth:`enter` to register a new connection, and :meth:`buffer` to report its buffered
+    bytes. If a limit is exceeded, both methods return unauthenticated connections that the caller
+    must close. This object stops tracking those connections, and counts them in ``rejections``.
     """
 
     def __init__(
@@ -54,7 +56,9 @@ class UnauthenticatedConnections:
         self._rejections = rejections or Rejections()
         self._files_max = files_max
         self._client_files_max = files_max - min(count_max, files_max // 4)
-        """The rest is reserved for new connections, such as peers, probes and administrators."""
+        """The maximum number of file descriptors for authenticated client connections. It is lower
+        than `files_max`, so that other nodes, health checks and administrators can still connect.
+        """
         self._settled_files = 0
         self._count_max = count_max
         self._bytes_max = bytes_max

@@ -32,7 +32,9 @@ class AuthorityRepair:
 
     def __init__(self) -> None:
         self.is_needed = True
-        """False if the first request had no such header. The caller can then skip the filter."""
+        """Whether received bytes must still be checked for invalid ``:authority`` headers. It
+        becomes False if the connection's first request has no invalid one.
+        """
         self._is_first_request = True
         self._pass_bytes = PREFACE_BYTES
         self._incomplete = b""

@@ -11,13 +11,22 @@ from kvorum_server.transport.http2.messages import (
 
 REQUEST_BYTES_MAX: Final = 64 << 20
 SLOW_REQUEST_SECONDS: Final = 2.0
-"""A request that has been incomplete for this long is the first to lose its memory."""
+"""The number of seconds after which a request that still holds memory counts as slow. When the node
+exceeds its memory limit for requests, it aborts slow requests first.
+"""
 
 INFLATED_BYTES_PER_TICK: Final = 2 * MESSAGE_BYTES_MAX
-"""Decompression blocks the event loop, and a small request can expand a thousandfold."""
+"""The number of bytes that the node may produce per timer tick by decompressing requests. The limit
+exists because decompression blocks the event loop, and a small request can expand a thousandfold.
+"""
 FREE_INFLATION_FACTOR: Final = 16
+"""The compression ratio up to which a request is exempt from the node's limit on decompressed bytes
+per timer tick.
+"""
 FREE_INFLATED_BYTES: Final = 64 << 10
-"""Messages within this factor or this size are accepted even after the allowance is used up."""
+"""The decompressed size, in bytes, up to which a request is exempt from the node's limit on
+decompressed bytes per timer tick.
+"""
 INFLATION_FACTOR_MAX: Final = 1032
 """The highest ratio that the deflate format can express."""
 
@@ -44,7 +53,9 @@ class RequestBudget:
         self.bytes_max = bytes_max
         self.used_bytes = 0
         self._started_at: dict[PendingRequest, float] = {}
-        """The calls that use memory, oldest first."""
+        """Maps each call whose request holds memory to the time (seconds) since which it has held
+        that memory. The oldest call comes first.
+        """
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
     def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
@@ -101,7 +112,8 @@ class ReplyBudget:
     - At the limit, large responses and stream messages must wait until memory is freed.
     - Above twice the limit, the server closes the connection that has the most unsent bytes.
 
-    ``limit`` starts at half of `bytes_max`, and :meth:`set_frame_bytes` recomputes it.
+    `bytes_max` is the node's memory for unsent replies in all protocols. ``limit`` is at most half
+    of `bytes_max`, and shrinks when other protocols use that memory.
     """
 
     def __init__(self, *, bytes_max: int, connection_bytes_max: int) -> None:

@@ -27,11 +27,16 @@ CALL_BYTES: Final = 1 << 10
 UNARY: Final = 0
 """The request is exactly one message, which is delivered when the client half-closes."""
 UNARY_OPEN: Final = 1
-"""Like UNARY, but the message is delivered when it is complete. The client library uses one kind
-of stream for all methods, and never half-closes it first.
+"""The kind of gRPC call whose single request message is handled as soon as it has arrived, even if
+the client has not half-closed the stream.
+
+kvorum's client library needs this, because it keeps its side of the stream open while it waits for
+the response.
 """
 STREAMING: Final = 2
-"""The request is any number of messages, each delivered when it is complete."""
+"""The kind of gRPC call in which the client sends any number of messages. Each message is passed to
+the call's handler as soon as it has arrived.
+"""
 PLAIN: Final = 3
 """The request is not gRPC. Its whole body is delivered as one message."""
 
@@ -74,11 +79,15 @@ class CallContext:
         self.outbox = outbox
         self.requests = requests
         self.now = 0.0
-        """The time of the latest read or tick, in seconds."""
+        """The monotonic time, in seconds, at which this connection last received data or a timer
+        tick.
+        """
         self.request_bytes = 0
-        """The connection's part of the request budget."""
+        """The number of bytes that the requests on this connection currently hold in memory."""
         self.unsent_responses = 0
-        """The finished calls whose streams are still open."""
+        """The number of calls that have finished but whose HTTP/2 stream is still open, usually
+        because the response is not fully sent yet.
+        """
         self.half_open: list[Call] = []
         """The finished calls whose clients are still sending."""
 
@@ -99,7 +108,10 @@ class Call:
         self.deadline = NEVER
         self.encoding = b""
         self.pinned_bytes = 0
-        """Memory that counts against the request budget for as long as the call runs."""
+        """The number of bytes that this call keeps in memory besides its receive buffer, such as a
+        request that its handler still holds. They count against the node's memory limit for
+        requests.
+        """
         self.is_over = False
         self.is_half_closed = False
         self.has_request = False

@@ -1,8 +1,11 @@
 """The server side of one HTTP/2 connection, without I/O.
 
-The driver passes in received bytes and ticks, and writes what :meth:`Http2Connection.data_to_send`
-returns. The engine does framing, HPACK and flow control. This module turns its events into calls,
-and enforces deadlines, keepalive and graceful shutdown. Times are monotonic seconds.
+The asyncio protocol in ``server.py`` passes in received bytes and timer ticks. It writes the result
+of :meth:`Http2Connection.data_to_send` to the socket.
+
+The library libnghttp2, called the *engine* here, does framing, HPACK and flow control. This module
+creates a ``Call`` for each request that the library parses. It also enforces deadlines, keepalive
+and graceful shutdown. Times are monotonic seconds.
 """
 
 from collections.abc import Callable
@@ -31,15 +34,21 @@ from kvorum_server.transport.http2.outbox import PROGRESS_BYTES_MIN, Outbox
 from kvorum_server.transport.status import Status
 
 Route: TypeAlias = Callable[[Call, tuple[tuple[bytes, bytes], ...]], None]
-"""Gives a new call a handler, or finishes it. Receives the request headers; raises BadRequest."""
+"""The type of a callback that receives a new call and its request headers. The callback either
+attaches a handler to the call or rejects the call. It may raise BadRequest.
+"""
 
 TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
 """Ticks between checks for replies that the client does not read."""
 STALL_CHECKS_MAX: Final = 5
-"""Checks after which unread replies are discarded, if the node needs their memory."""
+"""The number of consecutive periodic checks in which a client may be found not reading a response.
+After that, the call is reset if the node is short of memory for responses.
+"""
 PENALTY_TICKS: Final = 240
-"""Ticks for which a connection that has lost unread replies may not use the reserve."""
+"""The number of timer ticks for which a connection gets a stricter memory limit for large
+responses. This penalty starts when the server resets a call because the client stopped reading.
+"""
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
 SILENCE_TICKS_MAX: Final = 120
@@ -48,7 +57,9 @@ INCOMPLETE_SECONDS_MAX: Final = 20.0
 """How long a client may pause in the middle of a request."""
 
 SLICE_BYTES: Final = 32 << 10
-"""Input is processed in slices, because compressed headers expand a few hundred times."""
+"""The maximum number of received bytes to parse in one step. Compressed headers can expand a few
+hundred times, so small steps limit the memory that parsed headers use.
+"""
 WRITE_BYTES_MAX: Final = 128 << 10
 SHUTDOWN_PING: Final = b"shutdown"
 
@@ -77,7 +88,7 @@ class Http2Connection:
         self.is_closed = False
         """Whether the driver must close the transport after writing the remaining output."""
         self.is_broken = False
-        """Whether the driver must abort the transport."""
+        """Whether the socket must be closed immediately, without sending the remaining output."""
         self._ticks = self._silent_ticks = 0
         self._sent_bytes = 0
         """How much of the replies was sent since the last check for stalls."""
@@ -178,11 +189,12 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue two kinds of HTTP/2 frame: the PING of a graceful shutdown, and RST_STREAM for each
-        finished call whose client is still sending. Return whether either kind was pending.
+        """Queue the HTTP/2 control frames that must be sent after earlier output. Return whether
+        any were pending.
 
-        They are queued late because the HTTP/2 engine would otherwise send them before the GOAWAY
-        or the response that they must follow.
+        These frames are a PING after the GOAWAY that announces a shutdown, and RST_STREAM after the
+        response to a client that is still sending. The caller must first fetch the earlier output,
+        or the HTTP/2 library would send these frames ahead of it.
         """
         if not (self._needs_shutdown_ping or self._context.half_open):
             return False

@@ -20,7 +20,12 @@ RESPONSE_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"ap
 OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]
 
 STATUS_MESSAGE_BYTES_MAX: Final = 2000
-"""Percent-encoding triples this at most, and clients accept 8 KiB of metadata by default."""
+"""The maximum length, in bytes, of the error text in the ``grpc-message`` trailer. A longer text is
+truncated.
+
+Even if percent-encoding triples this length, the text fits in the 8 KiB of metadata that clients
+accept by default.
+"""
 UNESCAPED: Final = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
@@ -28,7 +33,9 @@ WINDOW_BITS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS}
 
 UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 TIMEOUT_DIGITS_MAX: Final = 18
-"""The specification allows 8 digits, but some clients send more."""
+"""The maximum number of digits accepted in a ``grpc-timeout`` header. The gRPC specification allows
+only 8, but some clients send more.
+"""
 
 
 class BadRequest(Exception):

@@ -1,8 +1,11 @@
-"""Backpressure for the replies of one HTTP/2 connection.
+"""Limits the memory that the unsent replies of one HTTP/2 connection use.
 
-The engine queues whatever it is given, so senders ask :meth:`Outbox.has_capacity` first and
-otherwise wait. A stream whose client has stopped reading is *stalled*. Its queue counts against the
-node's budget, but not against the connection's share, so the connection's other calls continue.
+The HTTP/2 library queues any amount of data. A sender must therefore check
+:meth:`Outbox.has_capacity` first, and wait if there is no capacity.
+
+Unsent bytes are limited per stream, per connection and per node. A stream whose client has stopped
+reading is *stalled*. Its unsent bytes count against the node's limit but not against the
+connection's limit, so that the other calls on the connection can continue.
 """
 
 from collections.abc import Callable, Iterable
@@ -14,7 +17,10 @@ from kvorum_server.transport.http2.engine import Engine, EngineError
 STREAM_BYTES_MAX: Final = 64 << 10
 """A stream with more than this in its queue accepts no further message."""
 PROGRESS_BYTES_MIN: Final = 8 << 10
-"""A client that accepts less than this at a time counts as not reading."""
+"""The minimum number of bytes that a client must accept to count as reading its replies. It applies
+to a single WINDOW_UPDATE of a stream, and to the bytes that a connection sends between two checks
+for stalls (one second).
+"""
 
 
 class Outbox:
@@ -29,14 +35,22 @@ class Outbox:
         self.is_flush_due = False
         self.unsent_bytes = 0
         self.is_penalized = False
-        """Whether the connection has recently lost calls because its client did not read."""
+        """Whether the server recently reset a call on this connection because the client stopped
+        reading. Such a connection gets a stricter memory limit for large replies.
+        """
         self._is_backlogged = False
         self._waiting: dict[int, int] = {}
-        """The size of the next message, by stream id, in the order in which to wake the streams."""
+        """The streams that are waiting for send capacity, in the order in which they will be
+        resumed. Maps each stream id to the size in bytes of the stream's next message.
+        """
         self._blocked: dict[int, int] = {}
-        """Like ``_waiting``, for streams that need a WINDOW_UPDATE first."""
+        """The streams that cannot send until the client enlarges their flow control window. Maps
+        each stream id to the size in bytes of the stream's next message.
+        """
         self._unread_checks: dict[int, int] = {}
-        """How many consecutive calls of :meth:`find_stalled` found a stream unread."""
+        """Maps a stream id to the number of consecutive periodic checks in which flow control was
+        blocking that stream's data.
+        """
         self._stalled: dict[int, int] = {}
         self._stalled_bytes = 0
 
@@ -72,9 +86,8 @@ class Outbox:
     def has_headroom(self) -> bool:
         """Return whether the memory limits allow this connection to queue another small response.
 
-        Each connection gets a share of the node's memory for unsent replies. Streaming calls may
-        fill that share. Small responses are allowed up to twice the share, so that they are not
-        blocked then.
+        For a small response, the connection's limit on total unsent bytes is doubled. Streaming
+        calls that fill the normal limit therefore do not block small responses.
         """
         used_bytes = self.unsent_bytes - self._stalled_bytes
         return not self._budget.is_full and self._budget.is_within_share(used_bytes // 2)

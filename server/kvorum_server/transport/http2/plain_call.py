@@ -19,9 +19,16 @@ HOP_BY_HOP_HEADERS = frozenset({b"connection", b"keep-alive", b"transfer-encodin
 TRANSPORT_INFO = frozenset({"peername", "sockname", "sslcontext", "cipher", "peercert"})
 
 RUNNING_MAX = 128
-"""Each request uses one of the HTTP server's connections, and probes need some of those too."""
+"""The maximum number of non-gRPC HTTP/2 requests that the node passes to its HTTP/1.1 server
+concurrently.
+
+Each request occupies one of that server's connections, and some connections must stay free for
+health checks.
+"""
 SMALL_REQUEST_BYTES = 64 << 10
-"""A request of at most this size stops counting as buffered when it leaves the queue."""
+"""The size, in bytes, up to which a long-running HTTP request, such as a watch, is exempt from the
+node's memory limit for requests. A larger request counts against that limit until it ends.
+"""
 
 
 def request_head(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -136,9 +143,9 @@ class PlainCall(asyncio.Transport):
         """Stop counting this request against the limit on concurrent non-gRPC HTTP/2 requests, so
         that a queued request can start. Call this for a request that may run for a long time, such
         as a watch. The caller must enforce its own limit on the number of such requests.
-
-        This method also enables flow control: the response is paused if the client reads slowly.
         """
+        # From now on, pause the response if the client reads slowly. This is safe now, because a
+        # paused request no longer keeps queued requests from starting.
         self._has_flow_control = True
         self._queue.remove(self)
         # Otherwise a long watch would be the first to be evicted, as the oldest request.

@@ -17,18 +17,22 @@ HeaderFields: TypeAlias = tuple[tuple[bytes, bytes], ...]
 OpenCall: TypeAlias = Callable[[Call], CallHandler]
 
 PACKAGE: Final = "kvorum.v1."
-"""Omitted from the method names in ``call_guard``, which frame streams share."""
+"""The protobuf package prefix of kvorum's gRPC methods. It is removed from a method's name before
+authorization, because the permission table in ``call_guard`` lists the names without it.
+"""
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
 UNLIMITED_CALL_BYTES: Final = 16 << 10
-"""The memory charged for a call that anybody may make, since no service limits their number."""
+"""The number of bytes that each non-gRPC request, and each gRPC call that needs no login, counts
+against the node's memory limit for requests. This charge limits how many such calls can be open.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A gRPC method that the server offers. ``bind`` takes a client's address and credentials, and
-    returns a factory. The factory creates one handler for each call from that client.
+    """A gRPC method that the server offers. The field ``bind`` creates the method's handlers:
+    ``bind(caller)(call)`` returns the handler for one call from the client `caller`.
 
     ``explain`` is an optional function that converts an authorization error to a gRPC status and
     message. For example, etcd's methods use it to return the errors that etcd clients expect. If it
@@ -102,7 +106,7 @@ class Router:
         self._authorize = authorize
         self._open_plain = open_plain
         self._authorizations: dict[tuple[bytes, bytes], Authorization] = {}
-        """Keyed by the path and the credentials."""
+        """A cache of successful authorization checks, keyed by (request path, credentials)."""
         self._accounts_version: object = None
 
     def set_accounts_version(self, version: object) -> None:

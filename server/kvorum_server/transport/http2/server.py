@@ -18,7 +18,10 @@ from kvorum_server.transport.http2.plain_call import PlainCall, PlainQueue, requ
 from kvorum_server.transport.http2.router import HeaderFields, Method, Router
 
 CALLS_PER_ITERATION = 1024
-"""A connection that starts more calls in one read lets the rest of the node run before the next."""
+"""The number of new calls that one socket read may contain before the connection is throttled.
+Above this number, the node stops reading from the connection for one event loop iteration, so that
+other work can run.
+"""
 LINGER_SECONDS = 1.0
 """How long to wait for the client to close. Closing first could discard the last responses."""
 SHUTDOWN_PING_SECONDS = 0.5
@@ -112,8 +115,11 @@ class Http2Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether a shutdown need not wait for any HTTP/2 connection. That is the case if each open
-        connection has sent GOAWAY and has only bidirectional streaming calls left.
+        """Whether a graceful shutdown can stop waiting for HTTP/2 calls.
+
+        This is true once every open connection has sent GOAWAY and finished all calls with a single
+        request message. Bidirectional streams are not waited for, because they may stay open
+        indefinitely.
         """
         return all(protocol.http2.is_drained for protocol in self._protocols)
 

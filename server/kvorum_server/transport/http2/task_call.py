@@ -13,7 +13,9 @@ from kvorum_server.transport.status import Aborted, Metadata, Status
 Serve: TypeAlias = Callable[["TaskCall"], Awaitable[None]]
 
 UNCOUNTED_MESSAGE_BYTES = 16 << 10
-"""A larger message counts against the request budget for as long as the call holds it."""
+"""The size, in bytes, up to which a request message that a call holds is not counted against the
+node's memory limit for requests.
+"""
 
 
 class Tasks:
@@ -71,7 +73,9 @@ class TaskCall:
         """Whether the request has no further messages."""
         self._consumer: Callable[[bytes], None] | None = None
         self._failure: BaseException | None = None
-        """The exception that the consumer raised."""
+        """The exception raised by the message callback that was set with :meth:`deliver_to`, or
+        None. :meth:`read` raises it again.
+        """
         self._reader: asyncio.Future[None] | None = None
         self._writer: asyncio.Future[None] | None = None
 
