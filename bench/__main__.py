@@ -286,8 +286,8 @@ def _systems(options: argparse.Namespace, directory: Path) -> list[System]:
 def _settings(options: argparse.Namespace) -> throughput.Settings:
     operations, in_flight, keys = LOADS[options.benchmark]
     return throughput.Settings(
-        operations=_words(options.operations or operations),
-        in_flight=tuple(map(int, _words(options.in_flight or in_flight))),
+        operations=_comma_separated(options.operations or operations),
+        in_flight=tuple(map(int, _comma_separated(options.in_flight or in_flight))),
         rounds=options.rounds,
         seconds=options.seconds,
         warm_up_seconds=min(1.0, options.seconds / 4),
@@ -299,7 +299,7 @@ def _log(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def _words(text: str) -> tuple[str, ...]:
+def _comma_separated(text: str) -> tuple[str, ...]:
     return tuple(filter(None, text.split(",")))
 
 
@@ -331,13 +331,13 @@ def _parser() -> argparse.ArgumentParser:
     add("--in-flight", help="concurrent calls (default: 1,64,256,1024; for counters 64)")
     add(
         "--systems",
-        type=_words,
+        type=_comma_separated,
         help=f"{','.join(SYSTEMS)}; and tls: kvorum with TLS and users",
     )
     add("--python", default=sys.executable, help="the interpreter with requirements/bench.txt")
     add(
         "--rows",
-        type=_words,
+        type=_comma_separated,
         help="for grpc and etcd: comma-separated words of row names, such as put-leader-256,watch",
     )
     add("--connections", type=int, default=CONNECTIONS, help="connections, for grpc and etcd")

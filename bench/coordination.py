@@ -60,13 +60,13 @@ def tables(cells: Sequence[Cell]) -> Iterator[str]:
     systems = " / ".join(dict.fromkeys(cell.system for cell in cells))
     speeds, renewals = [], []
     for row in ROWS:
-        of_row = [
+        row_cells = [
             one for one in cells if (one.operation, one.in_flight) == (row.operation, row.in_flight)
         ]
-        if of_row and row.operation.startswith("lease/"):
-            renewals.append((row.title, *_renewal_costs(of_row)))
-        elif of_row:
-            speeds.append((row.title, *_speeds(of_row)))
+        if row_cells and row.operation.startswith("lease/"):
+            renewals.append((row.title, *_renewal_costs(row_cells)))
+        elif row_cells:
+            speeds.append((row.title, *_speeds(row_cells)))
     cost = "CPU µs, servers + client"
     yield from _table((systems, "per second", "ratio", "p50 ms", "p99 ms", cost), speeds)
     yield ""

@@ -88,9 +88,9 @@ async def _during_snapshot(
     cluster = system.cluster
     leader = await cluster.leader()
     follower, other = (node for node in cluster.nodes if node is not leader)
-    _, missed = await _log_of(cluster, follower)
+    _, missed = await _log_range(cluster, follower)
     follower.kill()
-    while (await _log_of(cluster, leader))[0] <= missed + 1:
+    while (await _log_range(cluster, leader))[0] <= missed + 1:
         await client.run(_puts(system, keys, SNAPSHOT_SECONDS))
     for node in (leader, other):
         node.kill()
@@ -103,7 +103,7 @@ async def _during_snapshot(
     return found
 
 
-async def _log_of(cluster: Cluster, node: NodeProcess) -> tuple[int, int]:
+async def _log_range(cluster: Cluster, node: NodeProcess) -> tuple[int, int]:
     """Return the first and last index of the node's log for partition 1."""
     status = await cluster.status(node)
     assert status is not None, f"{node.name} did not return its status"

@@ -110,12 +110,12 @@ class EtcdConnection:
                 on_value(event.kv.value)
 
         each = islice(cycle(self._first_clients(clients)), watches)
-        begun = [await client.watch(key) for client in each]
-        following = [asyncio.create_task(follow(watch)) for watch in begun]
+        started_watches = [await client.watch(key) for client in each]
+        following = [asyncio.create_task(follow(watch)) for watch in started_watches]
         try:
             yield
         finally:
-            for watch in begun:
+            for watch in started_watches:
                 await watch.cancel()
             await asyncio.wait(following)
 
@@ -142,14 +142,14 @@ class EtcdConnection:
                 lost()
 
         granted, ending = asyncio.Semaphore(0), asyncio.Event()
-        keeping = [asyncio.create_task(keep()) for _ in range(leases)]
-        for _ in keeping:
+        keep_alive_tasks = [asyncio.create_task(keep()) for _ in range(leases)]
+        for _ in keep_alive_tasks:
             await granted.acquire()
         try:
             yield
         finally:
             ending.set()
-            await asyncio.wait(keeping)
+            await asyncio.wait(keep_alive_tasks)
 
     async def _renew(self, lease: Any) -> None:
         await lease.refresh()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from bench.etcd_gateway import status_of
 from bench.server_process import ServerProcess
-from bench.systems import EVERYTHING, missing_modules
+from bench.systems import ALL_OPERATIONS, missing_modules
 from tests.kit.cluster import eventually
 from tests.kit.etcd_server import member_commands
 
@@ -20,7 +20,7 @@ class EtcdSystem:
     """Three members of etcd."""
 
     name = "etcd"
-    operations = EVERYTHING
+    operations = ALL_OPERATIONS
 
     def __init__(self, directory: Path, python: str = sys.executable) -> None:
         self.python = python

@@ -60,9 +60,11 @@ async def measure(
     found = [Growth(nodes) for nodes in NODES]
     for number in range(rounds):
         for growth in found:
-            place = directory / f"{number}-{growth.nodes}"
-            place.mkdir()
-            cluster = Cluster(place, growth.nodes, options=["--partitions", str(PARTITIONS)])
+            run_directory = directory / f"{number}-{growth.nodes}"
+            run_directory.mkdir()
+            cluster = Cluster(
+                run_directory, growth.nodes, options=["--partitions", str(PARTITIONS)]
+            )
             cluster.start()
             with limited(cluster):
                 await cluster.ready()

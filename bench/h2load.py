@@ -41,15 +41,15 @@ def samples_of(log: Iterable[str]) -> Samples:
     (array('q', [1000000]), array('q', [1250000]), 1)
     """
     lines = [line.split("\t") for line in log]
-    answered = sorted(
+    responses = sorted(
         ((int(begin) + int(took)) * 1000, int(begin) * 1000)
         for begin, status, took in lines
         if status == HTTP_OK
     )
     return Samples(
-        began_ns=array("q", [began for _, began in answered]),
-        ended_ns=array("q", [ended for ended, _ in answered]),
-        failures=Counter({"HTTP error": len(lines) - len(answered)}),
+        began_ns=array("q", [began for _, began in responses]),
+        ended_ns=array("q", [ended for ended, _ in responses]),
+        failures=Counter({"HTTP error": len(lines) - len(responses)}),
     )
 
 

@@ -23,9 +23,9 @@ class IdleCpu:
 
 async def measure(directory: Path, partitions: int, seconds: float) -> IdleCpu:
     """Measure three nodes with `partitions` partitions and no clients for `seconds`."""
-    place = directory / str(partitions)
-    place.mkdir()
-    system = KvorumSystem(Cluster(place, options=("--partitions", str(partitions))))
+    run_directory = directory / str(partitions)
+    run_directory.mkdir()
+    system = KvorumSystem(Cluster(run_directory, options=("--partitions", str(partitions))))
     try:
         await system.start()
         await asyncio.sleep(SETTLE_SECONDS)

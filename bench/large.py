@@ -199,9 +199,9 @@ class _Run:
     async def _replicate(self, kv: AsyncClient, nodes: int) -> None:
         """Add voters one at a time, count the keys on each as the leader, and remove them."""
         added = []
-        for number, place in enumerate(loopback(nodes - 1), start=2):
+        for number, addresses in enumerate(loopback(nodes - 1), start=2):
             arguments = ["--join", self._node.address, *OPTIONS]
-            node = NodeProcess(f"n{number}", place, self._node.data.parent, arguments)
+            node = NodeProcess(f"n{number}", addresses, self._node.data.parent, arguments)
             self.nodes.append(node)
             added.append(node)
             async with self._under_writes(f"catch-up of {node.name}"):

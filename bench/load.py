@@ -235,8 +235,8 @@ async def run(connection: Connection, job: Job) -> Measurement:
 
 async def _calls_by_worker(connection: Connection, job: Job) -> list[Iterator[Call]]:
     """Prepare the data that `job` needs, and return one iterator of calls per worker."""
-    kind, *how = job.operation.split("/")
-    clients = job.in_flight if "each" in how else 1
+    kind, *parameters = job.operation.split("/")
+    clients = job.in_flight if "each" in parameters else 1
     if kind == "cas":
         first = job.first_key + job.keys + NUMBERS
         keys = [key_of(number) for number in range(first, first + job.in_flight)]
@@ -250,11 +250,11 @@ async def _calls_by_worker(connection: Connection, job: Job) -> list[Iterator[Ca
         return [map(partial, repeat(connection.increment), cycle(numbers))] * job.in_flight
     if kind == "add":
         assert isinstance(connection, Coordination), job.operation
-        adders = await connection.adders(how[0], clients)
+        adders = await connection.adders(parameters[0], clients)
         return [repeat(adder) for adder in islice(cycle(adders), job.in_flight)]
     if kind == "lock":
         assert isinstance(connection, Coordination), job.operation
-        names = [f"lock-{0 if 'one' in how else number}" for number in range(job.in_flight)]
+        names = [f"lock-{0 if 'one' in parameters else number}" for number in range(job.in_flight)]
         return [repeat(locker) for locker in await connection.lockers(names, clients)]
     calls = _calls(connection, job)
     return [islice(calls, job.calls_max) if job.calls_max else calls] * job.in_flight

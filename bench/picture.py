@@ -64,7 +64,9 @@ def draw_bars(cells: Sequence[Cell], subtitle: str) -> str:
     for in_flight, operation in product(sorted(counts & {1, many}), operations):
         shown = [one for one in cells if (one.operation, one.in_flight) == (operation, in_flight)]
         column = tops.index(min(tops))
-        parts += _bars(f"{operation}, {in_flight} in flight", shown, _left(column), tops[column])
+        parts += _bars(
+            f"{operation}, {in_flight} in flight", shown, _column_x(column), tops[column]
+        )
         tops[column] += TITLE_HEIGHT + len(shown) * BAR_STEP + PANEL_GAP
     return _picture("Operations per second", subtitle, max(tops), parts)
 
@@ -78,14 +80,14 @@ def draw_curves(cells: Sequence[Cell], subtitle: str) -> str:
         values = [cell.spread(name).median for cell in shown for name in ("p50_ms", "p99_ms")]
         ticks = ticks_of(min(values), max(values))
         for column, name in enumerate(("p50", "p99")):
-            left = _left(column)
+            left = _column_x(column)
             parts.append(text(left, top, f"{operation}, {name} in ms", size=13, weight=600))
             parts += _curves(shown, f"{name}_ms", ticks, left, top + TITLE_HEIGHT / 2)
         top += TITLE_HEIGHT + CHART_HEIGHT + 2 * PANEL_GAP
     return _picture("Latency by number of calls in flight", subtitle, top, parts)
 
 
-def _left(column: int) -> float:
+def _column_x(column: int) -> float:
     return MARGIN + column * (PANEL_WIDTH + MARGIN)
 
 
@@ -105,15 +107,15 @@ def _picture(title: str, subtitle: str, height: float, parts: Sequence[str]) -> 
     )
 
 
-def _style(paper: int) -> str:
+def _style(scheme: int) -> str:
     """Return the CSS for the light (0) or dark (1) scheme. ``color`` is for the grid lines."""
     rules = [
-        f"svg{{color:{GRID[paper]}}}.paper{{fill:{BACKGROUND[paper]}}}",
-        f"text{{fill:{TEXT[paper]};font-size:11px}}.pale{{fill:{PALE[paper]}}}",
-        f".range{{stroke:{TEXT[paper]};stroke-width:1.2}}",
+        f"svg{{color:{GRID[scheme]}}}.paper{{fill:{BACKGROUND[scheme]}}}",
+        f"text{{fill:{TEXT[scheme]};font-size:11px}}.pale{{fill:{PALE[scheme]}}}",
+        f".range{{stroke:{TEXT[scheme]};stroke-width:1.2}}",
     ]
     for number, colours in enumerate(SYSTEMS.values()):
-        rules.append(f".s{number}{{fill:{colours[paper]};stroke:{colours[paper]}}}")
+        rules.append(f".s{number}{{fill:{colours[scheme]};stroke:{colours[scheme]}}}")
     return "".join(rules)
 
 
@@ -161,14 +163,14 @@ def ticks_of(minimum: float, maximum: float) -> list[float]:
     return [float(f"{step:g}") for step in steps if below <= step <= above]
 
 
-def spread_labels(places: Sequence[float], step: float) -> list[float]:
+def spread_labels(positions: Sequence[float], step: float) -> list[float]:
     """Move label positions down as needed to keep them `step` apart, preserving their order.
 
     >>> spread_labels([10, 0, 12], 5)
     [10, 0, 15]
     """
-    moved = list(places)
-    order = sorted(range(len(places)), key=places.__getitem__)
+    moved = list(positions)
+    order = sorted(range(len(positions)), key=positions.__getitem__)
     for above, below in pairwise(order):
         moved[below] = max(moved[below], moved[above] + step)
     return moved
@@ -211,10 +213,10 @@ def _curves(
             for across, down in points
         )
         ends[system] = points[-1][1]
-    for system, place in zip(ends, spread_labels(list(ends.values()), LABEL_STEP), strict=True):
+    for system, label_y in zip(ends, spread_labels(list(ends.values()), LABEL_STEP), strict=True):
         weight = 600 if system == OUR_NAME else 400
-        yield f'<circle class="{_class(system)}" cx="{end + 8:.1f}" cy="{place:.1f}" r="3.5"/>'
-        yield text(end + 15, place + 4, system, weight=weight)
+        yield f'<circle class="{_class(system)}" cx="{end + 8:.1f}" cy="{label_y:.1f}" r="3.5"/>'
+        yield text(end + 15, label_y + 4, system, weight=weight)
 
 
 if __name__ == "__main__":

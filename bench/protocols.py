@@ -43,11 +43,11 @@ class Configuration:
 
     def cluster(self, directory: Path) -> Cluster:
         """Return the cluster, not yet started."""
-        place = directory / f"{self.protocol}-{self.nodes}-{self.write_quorum}"
-        place.mkdir()
+        run_directory = directory / f"{self.protocol}-{self.nodes}-{self.write_quorum}"
+        run_directory.mkdir()
         options = ["--replicas", str(self.nodes), "--consensus", self.protocol]
         options += ["--write-quorum", str(self.write_quorum)]
-        return Cluster(place, self.nodes, options=options)
+        return Cluster(run_directory, self.nodes, options=options)
 
 
 CONFIGURATIONS = (

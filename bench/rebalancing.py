@@ -77,9 +77,9 @@ async def _fill(kv: AsyncClient, count: int) -> None:
 
 
 async def _join(kv: AsyncClient, cluster: Cluster, directory: Path) -> NodeProcess:
-    (place,) = loopback(1)
-    await kv.add_member("n4", place.address)
-    node = NodeProcess("n4", place, directory, ["--join", cluster.endpoints])
+    (addresses,) = loopback(1)
+    await kv.add_member("n4", addresses.address)
+    node = NodeProcess("n4", addresses, directory, ["--join", cluster.endpoints])
     cluster.nodes.append(node)
     node.start()
     return node

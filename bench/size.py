@@ -58,9 +58,9 @@ async def measure(
         resident = _resident(system)
         log("restarting")
         stopped = await stop_nodes(system.cluster, signal.SIGTERM)
-        restarted = await _serving_again(system, keys)
+        restarted = await _seconds_until_serving(system, keys)
         await stop_nodes(system.cluster, signal.SIGKILL)
-        restarted_after_kill = await _serving_again(system, keys)
+        restarted_after_kill = await _seconds_until_serving(system, keys)
         resident_again = _resident(system)
         log(f"overwriting a key {overwrites:,} times")
         hot = await client.run(
@@ -88,7 +88,7 @@ async def measure(
         )
 
 
-async def _serving_again(system: KvorumSystem, keys: int) -> float:
+async def _seconds_until_serving(system: KvorumSystem, keys: int) -> float:
     """Start all nodes and return the seconds until they serve a read and a write."""
     started = time.monotonic()
     system.cluster.start()

@@ -54,9 +54,9 @@ async def measure(directory: Path, rounds: int, log: Callable[[str], None]) -> l
     log("measuring node startup")
     nodes = []
     for number in range(rounds):
-        place = directory / str(number)
-        place.mkdir()
-        nodes.append((*await _start_node(place), *_import_node()))
+        run_directory = directory / str(number)
+        run_directory.mkdir()
+        nodes.append((*await _start_node(run_directory), *_import_node()))
     columns = list(zip(*nodes, strict=True))
     return [
         Start("kvorum get, CPU time", "'import asyncio'", *zip(*gets, strict=True)),

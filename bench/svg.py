@@ -9,14 +9,14 @@ from xml.sax.saxutils import escape
 
 def line(x1: float, y1: float, x2: float, y2: float, colour: str, width: float = 1) -> str:
     """Return an SVG line element."""
-    place = f'x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}"'
-    return f'<line {place} stroke="{colour}" stroke-width="{width:g}"/>'
+    coordinates = f'x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}"'
+    return f'<line {coordinates} stroke="{colour}" stroke-width="{width:g}"/>'
 
 
 def text(
     x: float,
     y: float,
-    words: str,
+    label: str,
     *,
     anchor: str = "start",
     size: int = 11,
@@ -24,17 +24,17 @@ def text(
     pale: bool = False,
     light: bool = False,
 ) -> str:
-    """Return an SVG text element anchored at (`x`, `y`), or "" if `words` is empty.
+    """Return an SVG text element anchored at (`x`, `y`), or "" if `label` is empty.
 
     >>> text(5, 9, "a < b", anchor="end")
     '<text x="5.0" y="9.0" text-anchor="end">a &lt; b</text>'
     """
-    if not words:
+    if not label:
         return ""
     kind = ' class="light"' if light else ' class="pale"' if pale else ""
     style = (
         f' style="font-size:{size}px;font-weight:{weight}"' if (size, weight) != (11, 400) else ""
     )
     return (
-        f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}"{kind}{style}>{escape(words)}</text>'
+        f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}"{kind}{style}>{escape(label)}</text>'
     )

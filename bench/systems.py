@@ -22,8 +22,8 @@ from tests.kit.guarded import GuardedCluster
 ROOT = Path(__file__).resolve().parents[1]
 GO_RECIPES, SHORT_TIMEOUT = "etcd, Go recipes", "etcd, short timeout"
 """The names of etcd's alternative clients, which ``etcd_client`` describes."""
-SECURED = "kvorum with TLS"
-EVERYTHING: frozenset[str] = frozenset()
+KVORUM_TLS = "kvorum with TLS"
+ALL_OPERATIONS: frozenset[str] = frozenset()
 """The ``operations`` of a system that supports all of them."""
 LINE_BYTES_MAX = 1 << 20
 """The maximum length of a result line from a client process."""
@@ -36,7 +36,7 @@ class System(Protocol):
     python: str
     """The interpreter that has the client library."""
     operations: frozenset[str]
-    """The supported job operations, or EVERYTHING."""
+    """The supported job operations, or ALL_OPERATIONS."""
 
     @property
     def processes(self) -> tuple[int, ...]:
@@ -57,7 +57,7 @@ class KvorumSystem:
 
     name = "kvorum"
     python = sys.executable
-    operations = EVERYTHING
+    operations = ALL_OPERATIONS
 
     def __init__(self, cluster: Cluster, modules: Path | None = None) -> None:
         self.cluster = cluster
@@ -97,7 +97,7 @@ class KvorumSystem:
 class SecuredSystem(KvorumSystem):
     """A kvorum cluster with TLS and auth. The client authenticates with a certificate."""
 
-    name = SECURED
+    name = KVORUM_TLS
     cluster: GuardedCluster
 
     async def endpoints(self) -> str:
@@ -123,7 +123,7 @@ class SameNodes:
         system: System,
         *,
         python: str = "",
-        operations: frozenset[str] = EVERYTHING,
+        operations: frozenset[str] = ALL_OPERATIONS,
     ) -> None:
         self.name = name
         self.python = python or system.python
@@ -146,7 +146,7 @@ class SameNodes:
 
 def supports(system: System, operation: str) -> bool:
     """Return whether `system` supports `operation`."""
-    return system.operations == EVERYTHING or operation in system.operations
+    return system.operations == ALL_OPERATIONS or operation in system.operations
 
 
 def missing_modules(python: str, module: str) -> str:

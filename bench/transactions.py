@@ -134,8 +134,10 @@ def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, 
 
 def describe(case: Case) -> str:
     """Describe the latest round of a case in one line."""
-    what = f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
-    return f"{what}, {case.keys:,} keys: {case.per_second[-1]:,.0f} per second"
+    label = (
+        f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
+    )
+    return f"{label}, {case.keys:,} keys: {case.per_second[-1]:,.0f} per second"
 
 
 def _p99(values: Sequence[float]) -> float:

@@ -32,7 +32,7 @@ IDENTITIES = (1, 2, 3)
 CLIENT = 7
 GROUP = 1
 FREE_BYTES = 1 << 40
-TICKS_FOR_AN_ELECTION = 200
+ELECTION_WAIT_TICKS = 200
 
 
 class Nodes:
@@ -70,7 +70,7 @@ class Nodes:
         )
         for node in IDENTITIES:
             self.post(node, Bootstrapped(bootstrap_record))
-        for _ in range(TICKS_FOR_AN_ELECTION):
+        for _ in range(ELECTION_WAIT_TICKS):
             self.now_ms += Config().tick_ms
             for node in IDENTITIES:
                 self.post(node, Ticked(FREE_BYTES))
@@ -93,9 +93,9 @@ class Nodes:
                 again, events = self._turn(node, events), ()
 
     def _turn(self, node: NodeId, events: Sequence[Event]) -> bool:
-        begun = time.thread_time()
+        started = time.thread_time()
         effects = self.managers[node].turn(self.now_ms, events)
-        self.seconds[node] += time.thread_time() - begun
+        self.seconds[node] += time.thread_time() - started
         self.turns[node] += 1
         for target, envelopes in effects.messages.items():
             self.post(target, Received(node, tuple(envelopes)))

@@ -25,16 +25,16 @@ from kvorum_server.storage.overlay import Overlay
 from kvorum_server.types import Entry
 
 UNLIMITED_BYTES = 1 << 40
-EVERYTHING = (b"\x01", b"\x00")
+ALL_KEYS = (b"\x01", b"\x00")
 
 
 def cases() -> Iterator[tuple[str, list[tuple[int, bytes, bytes, bool]]]]:
     """Yield each case's name and watches: connection, range, and the `previous` flag."""
     yield "no watches", []
-    yield "1 watch on all keys", [(1, *EVERYTHING, False)]
-    yield "1, with previous values", [(1, *EVERYTHING, True)]
-    yield "100 on one stream", [(1, *EVERYTHING, False)] * 100
-    yield "100 on 100 streams", [(number, *EVERYTHING, False) for number in range(100)]
+    yield "1 watch on all keys", [(1, *ALL_KEYS, False)]
+    yield "1, with previous values", [(1, *ALL_KEYS, True)]
+    yield "100 on one stream", [(1, *ALL_KEYS, False)] * 100
+    yield "100 on 100 streams", [(number, *ALL_KEYS, False) for number in range(100)]
     yield (
         "10,000 on single keys",
         [(1, b"key/%09d" % number, b"", False) for number in range(0, KEYS, KEYS // 10_000)],
@@ -116,7 +116,7 @@ def main() -> None:
             profile.disable()
             print(f"{name:26} {applied:7.2f} {delivered:7.2f}")
         watches = GroupWatches()
-        late = watch(1, (1, *EVERYTHING, False), 2)
+        late = watch(1, (1, *ALL_KEYS, False), 2)
         watches.begin(late)
         watches.join(late)
         started = time.thread_time()

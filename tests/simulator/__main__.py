@@ -50,11 +50,11 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
         metavar="NAME",
         help=f"fault profile, or several joined with +: {profiles}",
     )
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument(
+    selection = parser.add_mutually_exclusive_group()
+    selection.add_argument(
         "--scenario", choices=SCENARIOS, metavar="NAME", help=f"one of {', '.join(SCENARIOS)}"
     )
-    what.add_argument(
+    selection.add_argument(
         "--mutant", choices=mutants, metavar="NAME", help=f"one of {', '.join(mutants)}"
     )
     return parser.parse_args(arguments)
@@ -105,11 +105,11 @@ def main(arguments: list[str]) -> int:
     seeds = [options.seed] if one else range(options.first, options.first + options.seeds)
     run = runner(options)
     failed: list[int] = []
-    operations = undecided = ran = 0
+    operations = undecided = runs = 0
     began = time.monotonic()
     for seed in seeds:
         report = run(seed)
-        ran += 1
+        runs += 1
         operations += report.operations
         undecided += report.undecided
         if report.failure:
@@ -120,14 +120,14 @@ def main(arguments: list[str]) -> int:
             )
             print_report(report, replay, verbose=options.verbose)
         elif sys.stderr.isatty():
-            print(f"\r{ran} seeds, {len(failed)} failed", end="", file=sys.stderr, flush=True)
+            print(f"\r{runs} seeds, {len(failed)} failed", end="", file=sys.stderr, flush=True)
         if failed and (options.stop or options.mutant):
             break
     if sys.stderr.isatty():
         print(file=sys.stderr)
     seconds = time.monotonic() - began
     print(
-        f"{ran} seeds in {seconds:.1f} s: {ran - len(failed)} passed, {len(failed)} failed, "
+        f"{runs} seeds in {seconds:.1f} s: {runs - len(failed)} passed, {len(failed)} failed, "
         f"{operations} operations, {undecided} histories undecided"
     )
     if failed:

@@ -206,8 +206,8 @@ def seeds_of(options: argparse.Namespace) -> tuple[Iterator[int], int | None]:
     if options.hours is None:
         return iter(range(options.first, options.first + options.seeds)), options.seeds
     end = time.monotonic() + options.hours * 3600
-    endless = itertools.count(options.first)
-    return itertools.takewhile(lambda _: time.monotonic() < end, endless), None
+    all_seeds = itertools.count(options.first)
+    return itertools.takewhile(lambda _: time.monotonic() < end, all_seeds), None
 
 
 def print_searches(console: Console, searches: Sequence[MutantSearch]) -> None:
@@ -250,9 +250,9 @@ def main(arguments: list[str]) -> int:
         facts = Facts(command, options.jobs, seconds)
         options.report.with_suffix(".json").write_text(as_json(facts, totals, searches))
         options.report.with_suffix(".md").write_text(as_markdown(facts, totals, searches))
-    unnoticed = [each.name for each in searches if each.seed is None]
+    undetected = [each.name for each in searches if each.seed is None]
     has_failed = totals.failures or totals.failed_histories
-    return 1 if has_failed or unnoticed or ended else 0
+    return 1 if has_failed or undetected or ended else 0
 
 
 if __name__ == "__main__":

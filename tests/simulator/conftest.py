@@ -8,7 +8,7 @@ from tests.simulator.simulation import OPEN
 
 
 @pytest.fixture(autouse=True)
-def _leave_no_process() -> Iterator[None]:
+def _close_simulations() -> Iterator[None]:
     """Close open simulations, so that garbage collection does not finalize their coroutines."""
     yield
     for simulation in list(OPEN):

@@ -180,11 +180,11 @@ class Options:
 
 
 def _differences(config: Config) -> list[str]:
-    usual = Config()
+    default = Config()
     return [
         f"config.{option.name} = {getattr(config, option.name)}"
         for option in fields(config)
-        if getattr(config, option.name) != getattr(usual, option.name)
+        if getattr(config, option.name) != getattr(default, option.name)
     ]
 
 
@@ -225,7 +225,7 @@ def without_faults(options: Options) -> Options:
 
 def draw_options(seed: int) -> Options:
     """Return the options for `seed`."""
-    options = _with_leases(_draw_most(seed), random.Random(f"leases {seed}"))
+    options = _with_leases(_draw_base_options(seed), random.Random(f"leases {seed}"))
     options = _with_request_ids(options, Draw(random.Random(f"request ids {seed}")))
     # The label is part of the random seed. Changing it would change every run.
     options = _with_auth_toggling(options, Draw(random.Random(f"rights {seed}")))
@@ -321,7 +321,7 @@ def _draw_messages(seed: int) -> LargestMessages:
     return random.Random(f"messages {seed}").choice((LargestMessages(), SMALL_MESSAGES))
 
 
-def _draw_most(seed: int) -> Options:
+def _draw_base_options(seed: int) -> Options:
     generator = random.Random(f"options {seed}")
     draw = Draw(generator)
     sometimes, between, span = draw.sometimes, draw.between, draw.span
@@ -414,10 +414,10 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
 def _draw_config(generator: random.Random) -> Config:
     """Return a configuration in which each limit is tight in half of the runs."""
 
-    def tight(usual: int, choices: Sequence[int]) -> int:
-        return generator.choice(choices) if generator.random() < 0.5 else usual
+    def tight(default: int, choices: Sequence[int]) -> int:
+        return generator.choice(choices) if generator.random() < 0.5 else default
 
-    usual = Config()
+    default = Config()
     heartbeat_ticks = generator.choice((1, 2, 2, 3))
     election_ticks_min = generator.randrange(2 * heartbeat_ticks + 2, 15)
     return Config(
@@ -425,38 +425,38 @@ def _draw_config(generator: random.Random) -> Config:
         heartbeat_ticks=heartbeat_ticks,
         election_ticks_min=election_ticks_min,
         election_ticks_max=election_ticks_min + generator.randrange(3, 25),
-        entry_commands_max=tight(usual.entry_commands_max, (1, 2, 5)),
-        entry_bytes_max=tight(usual.entry_bytes_max, (1, 100, 1000)),
-        apply_commands_max=tight(usual.apply_commands_max, (1, 3, 20)),
-        inbox_events_max=tight(usual.inbox_events_max, (2, 64)),
-        pending_commands_max=tight(usual.pending_commands_max, (2, 10)),
-        range_keys_max=tight(usual.range_keys_max, (1, 2, 50)),
-        scan_page_keys_max=tight(usual.scan_page_keys_max, (1, 3)),
-        scan_page_bytes_max=tight(usual.scan_page_bytes_max, (1, 100)),
-        scan_slice_rows=tight(usual.scan_slice_rows, (1, 2)),
-        session_idle_ms=tight(usual.session_idle_ms, (2000, 10_000)),
-        session_window=tight(usual.session_window, (8, 64)),
-        session_bytes_max=tight(usual.session_bytes_max, (2000, 20_000)),
-        sessions_max=tight(usual.sessions_max, (100, 1000)),
-        log_bytes_max=tight(usual.log_bytes_max, (2 * KIB, 20 * KIB)),
-        log_inflight_bytes_max=tight(usual.log_inflight_bytes_max, (1, 2 * KIB)),
-        log_tail_entries=tight(usual.log_tail_entries, (0, 1, 10)),
+        entry_commands_max=tight(default.entry_commands_max, (1, 2, 5)),
+        entry_bytes_max=tight(default.entry_bytes_max, (1, 100, 1000)),
+        apply_commands_max=tight(default.apply_commands_max, (1, 3, 20)),
+        inbox_events_max=tight(default.inbox_events_max, (2, 64)),
+        pending_commands_max=tight(default.pending_commands_max, (2, 10)),
+        range_keys_max=tight(default.range_keys_max, (1, 2, 50)),
+        scan_page_keys_max=tight(default.scan_page_keys_max, (1, 3)),
+        scan_page_bytes_max=tight(default.scan_page_bytes_max, (1, 100)),
+        scan_slice_rows=tight(default.scan_slice_rows, (1, 2)),
+        session_idle_ms=tight(default.session_idle_ms, (2000, 10_000)),
+        session_window=tight(default.session_window, (8, 64)),
+        session_bytes_max=tight(default.session_bytes_max, (2000, 20_000)),
+        sessions_max=tight(default.sessions_max, (100, 1000)),
+        log_bytes_max=tight(default.log_bytes_max, (2 * KIB, 20 * KIB)),
+        log_inflight_bytes_max=tight(default.log_inflight_bytes_max, (1, 2 * KIB)),
+        log_tail_entries=tight(default.log_tail_entries, (0, 1, 10)),
         segment_bytes=tight(64 * KIB, (4 * KIB, 8 * KIB)),
-        checkpoint_bytes=tight(usual.checkpoint_bytes, (1, 2 * KIB, 10 * KIB)),
-        checkpoint_entries=tight(usual.checkpoint_entries, (1, 5, 30)),
-        checkpoint_age_ms=tight(usual.checkpoint_age_ms, (100, 1000)),
-        snapshot_chunk_bytes=tight(usual.snapshot_chunk_bytes, (1, 100, 1000)),
-        snapshot_window=tight(usual.snapshot_window, (1, 2)),
-        snapshot_timeout_ticks=tight(usual.snapshot_timeout_ticks, (10, 40)),
-        append_bytes_max=tight(usual.append_bytes_max, (1, 100, 1000)),
-        append_inflight_max=tight(usual.append_inflight_max, (1, 2)),
-        disk_reserve_bytes=tight(usual.disk_reserve_bytes, (0, 8 * KIB, 100 * KIB)),
-        history_revisions_max=tight(usual.history_revisions_max, (5, 50)),
-        history_age_ms=tight(usual.history_age_ms, (100, 1000)),
-        compaction_slice_rows=tight(usual.compaction_slice_rows, (1, 3)),
-        state_hash_interval_ms=tight(usual.state_hash_interval_ms, (50, 500, 2000)),
-        state_hash_slice_rows=tight(usual.state_hash_slice_rows, (1, 10)),
+        checkpoint_bytes=tight(default.checkpoint_bytes, (1, 2 * KIB, 10 * KIB)),
+        checkpoint_entries=tight(default.checkpoint_entries, (1, 5, 30)),
+        checkpoint_age_ms=tight(default.checkpoint_age_ms, (100, 1000)),
+        snapshot_chunk_bytes=tight(default.snapshot_chunk_bytes, (1, 100, 1000)),
+        snapshot_window=tight(default.snapshot_window, (1, 2)),
+        snapshot_timeout_ticks=tight(default.snapshot_timeout_ticks, (10, 40)),
+        append_bytes_max=tight(default.append_bytes_max, (1, 100, 1000)),
+        append_inflight_max=tight(default.append_inflight_max, (1, 2)),
+        disk_reserve_bytes=tight(default.disk_reserve_bytes, (0, 8 * KIB, 100 * KIB)),
+        history_revisions_max=tight(default.history_revisions_max, (5, 50)),
+        history_age_ms=tight(default.history_age_ms, (100, 1000)),
+        compaction_slice_rows=tight(default.compaction_slice_rows, (1, 3)),
+        state_hash_interval_ms=tight(default.state_hash_interval_ms, (50, 500, 2000)),
+        state_hash_slice_rows=tight(default.state_hash_slice_rows, (1, 10)),
         watch_progress_interval_ms=200,
         watch_silence_ms_max=1000,
-        peer_outbox_bytes_max=tight(usual.peer_outbox_bytes_max, (1, 2000)),
+        peer_outbox_bytes_max=tight(default.peer_outbox_bytes_max, (1, 2000)),
     )

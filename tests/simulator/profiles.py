@@ -587,13 +587,13 @@ def together(*profiles: Profile) -> Profile:
     'late_messages+paxos'
     """
 
-    def all_of_them(options: Options) -> Options:
+    def combined(options: Options) -> Options:
         for each in profiles:
             options = each(options)
         return options
 
-    all_of_them.__name__ = "+".join(each.__name__ for each in profiles)
-    return all_of_them
+    combined.__name__ = "+".join(each.__name__ for each in profiles)
+    return combined
 
 
 def profile(name: str) -> Profile:

@@ -129,29 +129,29 @@ class Simulation:
         """Repair the faults and check that clients and replicas make progress."""
         self.nemesis.stop()
         if self.options.core_first:
-            self._live(self.nemesis.repair_core())
+            self._check_liveness(self.nemesis.repair_core())
         self.trace.note("nemesis", "repair everything")
         self.nemesis.repair()
-        self._live(None)
+        self._check_liveness(None)
         check_idle_log_time(self.cluster)
-        self._settle_down(None)  # members may have joined in the meantime
+        self._wait_for_convergence(None)  # members may have joined in the meantime
         if self.options.drains:
             check_replicas(self.cluster)
         for node in self.cluster.members:
             for group in self.cluster.groups:
                 self.cluster.compare_rows(node, group)
 
-    def _live(self, core: Sequence[Node] | None) -> None:
+    def _check_liveness(self, core: Sequence[Node] | None) -> None:
         """Run until the clients finish and the nodes converge, within the liveness bound.
 
         If `core` is given, only those nodes must converge.
         """
         for client in self.cluster.clients:
-            client.patient = True
+            client.faults_stopped = True
             client.budget = LAST_OPERATIONS
-        self._settle_down(core)
+        self._wait_for_convergence(core)
 
-    def _settle_down(self, core: Sequence[Node] | None) -> None:
+    def _wait_for_convergence(self, core: Sequence[Node] | None) -> None:
         deadline = self.scheduler.now + self.options.liveness
         missing = "nothing happened"
         while missing and self.scheduler.now < deadline:

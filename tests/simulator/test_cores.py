@@ -9,7 +9,7 @@ from tests.simulator.cores.run import failures, run_cores
 
 BATCHES = [range(first, first + 50) for first in range(1, 151, 50)]
 
-FOUND = [("raft", 900848), ("raft", 7250195)]
+REGRESSION_SEEDS = [("raft", 900848), ("raft", 7250195)]
 """Seeds that once failed, each for a different reason."""
 
 pytestmark = pytest.mark.timeout(600)
@@ -21,7 +21,7 @@ def test_random_histories_violate_no_invariant(protocol: str, seeds: range) -> N
     assert not failures(protocol, seeds), f"python -m tests.simulator.cores --protocol {protocol}"
 
 
-@pytest.mark.parametrize(("protocol", "seed"), FOUND)
+@pytest.mark.parametrize(("protocol", "seed"), REGRESSION_SEEDS)
 def test_regression_seed_passes(protocol: str, seed: int) -> None:
     assert not run_cores(seed, protocol).failure
 
@@ -31,8 +31,8 @@ def test_core_mutant_is_detected(broken: CoreMutant) -> None:
     caught = next((seed for seed in broken.seeds() if broken.run(seed).failure), None)
     assert caught is not None, f"{broken.name} was not detected in {SEEDS_MAX} seeds"
     print(f"{broken.name}: seed {caught}")
-    sound = run_cores(caught, broken.protocol, broken.profile)
-    assert not sound.failure, "the history also fails without the mutant"
+    control = run_cores(caught, broken.protocol, broken.profile)
+    assert not control.failure, "the history also fails without the mutant"
 
 
 def test_a_seed_gives_the_same_history_twice() -> None:

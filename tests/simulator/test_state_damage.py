@@ -51,7 +51,7 @@ def busy(seed: int) -> Options:
     )
 
 
-def unfound(cluster: Cluster) -> list[str]:
+def still_corrupt(cluster: Cluster) -> list[str]:
     """Return the names of the current members that still have the corrupt row."""
     numbers = {number for number, _ in cluster.corrupt}
     return [one.name for one in cluster.nodes if one.number in numbers and not one.was_removed]
@@ -63,7 +63,7 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
     simulation = Simulation(seed, options)
     cluster = simulation.cluster
 
-    def strike() -> None:
+    def corrupt_follower() -> None:
         follower = next(
             node
             for node in cluster.nodes
@@ -71,13 +71,13 @@ def test_a_changed_row_is_found_and_its_replica_rebuilt(seed: int) -> None:
         )
         cluster.corrupt_rows(follower, GROUP)
 
-    simulation.scheduler.after(options.safety // 2, strike)
+    simulation.scheduler.after(options.safety // 2, corrupt_follower)
     simulation.run()
     deadline = simulation.scheduler.now + 30 * SECOND
-    while unfound(cluster) and simulation.scheduler.now < deadline:
+    while still_corrupt(cluster) and simulation.scheduler.now < deadline:
         simulation.scheduler.run(until=simulation.scheduler.now + SECOND)
-    assert cluster.harmed == {GROUP}
-    assert not unfound(cluster), f"seed {seed}: the corrupt row was not detected"
+    assert cluster.corrupted_groups == {GROUP}
+    assert not still_corrupt(cluster), f"seed {seed}: the corrupt row was not detected"
     while (missing := cluster.converged()) and simulation.scheduler.now < deadline:
         simulation.scheduler.run(until=simulation.scheduler.now + SECOND)
     assert not missing

@@ -83,11 +83,11 @@ def workers(jobs: int) -> Iterator[ProcessPoolExecutor]:
 
 def _prepare() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    threading.Thread(target=_end_with_the_parent, daemon=True).start()
-    signal.signal(signal.SIGALRM, _give_up)
+    threading.Thread(target=_exit_with_parent, daemon=True).start()
+    signal.signal(signal.SIGALRM, _raise_timeout)
 
 
-def _end_with_the_parent() -> None:
+def _exit_with_parent() -> None:
     """Exit when the parent exits, because a killed parent cannot terminate its workers."""
     parent = multiprocessing.parent_process()
     assert parent is not None, "this function must run in a spawned worker process"
@@ -95,7 +95,7 @@ def _end_with_the_parent() -> None:
     os._exit(1)
 
 
-def _give_up(signal_number: int, frame: FrameType | None) -> None:
+def _raise_timeout(signal_number: int, frame: FrameType | None) -> None:
     raise TimeoutError(f"the run did not finish within {RUN_SECONDS_MAX} s of real time")
 
 

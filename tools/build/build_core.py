@@ -60,7 +60,7 @@ def main() -> None:
     from setuptools import setup
     from setuptools.command.build_ext import build_ext
 
-    class InParallel(build_ext):
+    class ParallelBuildExt(build_ext):
         """Compiles an extension's files in parallel, which setuptools does not do."""
 
         def build_extensions(self) -> None:
@@ -83,7 +83,7 @@ def main() -> None:
     setup(
         ext_modules=extensions,
         packages=[],
-        cmdclass={"build_ext": InParallel},
+        cmdclass={"build_ext": ParallelBuildExt},
         script_args=["build_ext", "--inplace"],
     )
 

@@ -43,7 +43,9 @@ def run(*command: str | Path, **variables: str) -> str:
 def find_python(version: str) -> str | None:
     """Return an interpreter of `version` with venv support, from PATH, pyenv or uv."""
     program = f"python{version}"
-    installed = [path for place in MANAGED for path in Path.home().glob(f"{place}/*/bin/{program}")]
+    installed = [
+        path for location in MANAGED for path in Path.home().glob(f"{location}/*/bin/{program}")
+    ]
     for candidate in (program, "python3", sys.executable, *map(str, installed)):
         command = [candidate, "-c", HAS_VENV]
         try:
@@ -89,15 +91,24 @@ def smoke_test(python: str, wheel: Path, directory: Path) -> None:
     run(programs / "python", "-m", "pip", "--quiet", "install", f"{wheel}[server]")
     run(programs / "python", "-c", IS_COMPILED)
     port = next(port for port in PORTS if is_free(port))
-    place = ("--data", directory / "data")
+    location = ("--data", directory / "data")
     endpoint = {"KVORUM_ENDPOINTS": f"127.0.0.1:{port}"}
     try:
-        run(programs / "kvorum", "up", "--detach", "--nodes", "1", "--base-port", str(port), *place)
+        run(
+            programs / "kvorum",
+            "up",
+            "--detach",
+            "--nodes",
+            "1",
+            "--base-port",
+            str(port),
+            *location,
+        )
         run(programs / "kvorum", "put", "greeting", "hello", **endpoint)
         found = run(programs / "kvorum", "get", "greeting", **endpoint)
         assert found == "hello\n", found
     finally:
-        run(programs / "kvorum", "down", *place)
+        run(programs / "kvorum", "down", *location)
 
 
 def main() -> None:

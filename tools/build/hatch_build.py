@@ -59,9 +59,9 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
             self.app.display_warning(f"The node is not compiled and will be slower: {error}")
             return
         for compiled in self._build_directory.rglob(f"*{sysconfig.get_config_var('EXT_SUFFIX')}"):
-            place = compiled.relative_to(self._build_directory)
-            if place.parts[0] != "build":
-                build_data["force_include"][str(compiled)] = str(place)
+            relative_path = compiled.relative_to(self._build_directory)
+            if relative_path.parts[0] != "build":
+                build_data["force_include"][str(compiled)] = str(relative_path)
         build_data["pure_python"] = False
         build_data["infer_tag"] = True
 

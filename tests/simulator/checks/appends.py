@@ -89,7 +89,7 @@ def check_appends(history: Sequence[Transaction]) -> None:
         if isinstance(step, Append)
     }
     all_effects = _committed_effects(history, writers)
-    followers = _followers(all_effects)
+    followers = _successors(all_effects)
     _check_past(all_effects, followers)
     graph = Graph(len(history))
     for number, effects in all_effects.items():
@@ -159,7 +159,7 @@ def _effects_of(transaction: Transaction) -> Effects:
     return effects
 
 
-def _followers(all_effects: EffectsByPosition) -> dict[Version, int]:
+def _successors(all_effects: EffectsByPosition) -> dict[Version, int]:
     """Map each list version to the transaction that appended to it."""
     followers: dict[Version, int] = {}
     for number, effects in sorted(all_effects.items()):
@@ -176,7 +176,7 @@ def _followers(all_effects: EffectsByPosition) -> dict[Version, int]:
 
 def _check_past(all_effects: EffectsByPosition, followers: Mapping[Version, int]) -> None:
     """Check that every list that was read existed at some time."""
-    pasts: dict[str, Values] = {}
+    histories: dict[str, Values] = {}
     whole: set[Version] = set()
     for key in {key for effects in all_effects.values() for key in effects.found}:
         version: Version = key, None
@@ -185,10 +185,10 @@ def _check_past(all_effects: EffectsByPosition, followers: Mapping[Version, int]
             past += all_effects[followers[version]].appended[key]
             version = key, past[-1]
             whole.add(version)
-        pasts[key] = tuple(past)
+        histories[key] = tuple(past)
     for effects in all_effects.values():
         for key, values in effects.found.items():
-            if values != pasts[key][: len(values)]:
+            if values != histories[key][: len(values)]:
                 raise _violation(f"{key} never had the value {list(values)}", effects.transaction)
             if values and effects.version(key) not in whole:
                 raise _violation(f"intermediate read (G1b) of {key}", effects.transaction)

@@ -47,51 +47,53 @@ def describe_imbalance(cluster: Cluster) -> str:
         leader = cluster.node_of(roster.preferred_leader(group))
         if leader.manager is None or not leader.manager.replicas[group].is_leader:
             return f"group {group} is not led by {leader.name}"
-    return _unevenness(roster, cluster)
+    return _describe_uneven_load(roster, cluster)
 
 
-def _unevenness(roster: Roster, cluster: Cluster) -> str:
-    takers = {
+def _describe_uneven_load(roster: Roster, cluster: Cluster) -> str:
+    eligible = {
         identity: member
         for identity, member in sorted(roster.members.items())
         if not (member.learner or member.draining or member.leaving_since)
     }
-    are_alike = len({(member.zone, member.weight or 1) for member in takers.values()}) == 1
+    is_uniform = len({(member.zone, member.weight or 1) for member in eligible.values()}) == 1
     held: Counter[int] = Counter()
     led: Counter[int] = Counter()
     for group in cluster.key_groups:
         held.update(seat.identity for seat in roster.placements[group].seats if seat.voter)
         led[roster.preferred_leader(group)] += 1
     for what, loads in (("held", held), ("led", led)):
-        if set(loads) - set(takers):
-            return f"partitions are {what} by {sorted(set(loads) - set(takers))}"
-        counts = [loads[identity] for identity in takers]
-        if are_alike and max(counts) - min(counts) > 1:
+        if set(loads) - set(eligible):
+            return f"partitions are {what} by {sorted(set(loads) - set(eligible))}"
+        counts = [loads[identity] for identity in eligible]
+        if is_uniform and max(counts) - min(counts) > 1:
             return f"partitions are {what} unevenly: {dict(loads)}"
-    return _misplaced(roster, cluster, takers)
+    return _describe_misplacement(roster, cluster, eligible)
 
 
-def _misplaced(roster: Roster, cluster: Cluster, takers: Mapping[NodeId, MemberInfo]) -> str:
+def _describe_misplacement(
+    roster: Roster, cluster: Cluster, eligible: Mapping[NodeId, MemberInfo]
+) -> str:
     """Describe a placement that violates the zones or weights, if there is one."""
     replicas, partitions = cluster.options.replicas, cluster.options.partitions
     present = {
         group: tuple(seat.identity for seat in roster.placements[group].seats if seat.voter)
         for group in cluster.key_groups
     }
-    sizes = Counter(member.zone for member in takers.values())
-    together_max = next(
-        most
-        for most in itertools.count(1)
-        if sum(min(most, size) for size in sizes.values()) >= replicas
+    sizes = Counter(member.zone for member in eligible.values())
+    per_zone_max = next(
+        limit
+        for limit in itertools.count(1)
+        if sum(min(limit, size) for size in sizes.values()) >= replicas
     )
     for group, voters in present.items():
-        zones = Counter(takers[identity].zone for identity in voters)
-        if max(zones.values()) > together_max:
+        zones = Counter(eligible[identity].zone for identity in voters)
+        if max(zones.values()) > per_zone_max:
             return f"group {group} has too many replicas in one zone: {dict(zones)}"
     nodes = [
         RingNode(identity, member.ring_number, member.zone, member.weight or 1)
-        for identity, member in takers.items()
+        for identity, member in eligible.items()
     ]
-    aims = place(present, nodes, partitions=partitions, replicas=replicas)
-    moving = [group for group, aim in aims.items() if aim != present[group]]
+    targets = place(present, nodes, partitions=partitions, replicas=replicas)
+    moving = [group for group, target in targets.items() if target != present[group]]
     return f"the ring would move groups {moving}" if moving else ""

@@ -293,8 +293,10 @@ class Checkers:
         )
         where = f"{shadow.name}, group {group}"
         for name in ("term", "commit", "applied", "revision", "compacted_revision"):
-            was, has = getattr(before, name), getattr(now, name)
-            require(has >= was, f"{where}: {name} decreased from {was} to {has}")
+            old_value, new_value = getattr(before, name), getattr(now, name)
+            require(
+                new_value >= old_value, f"{where}: {name} decreased from {old_value} to {new_value}"
+            )
         require(
             status.applied <= status.commit, f"{where}: the applied index exceeds the commit index"
         )
@@ -339,10 +341,10 @@ class Checkers:
         same_term = before.term == status.term
         log = self.nodes[node].current[group]
         for replica, index in status.matched.items():
-            was = before.matched.get(replica, 0) if same_term else 0
+            old_value = before.matched.get(replica, 0) if same_term else 0
             where = f"{self._name(node)}, group {group}: matched index of replica {replica}"
-            require(index >= was, f"{where} decreased from {was} to {index}")
-            if index == was or index <= log.start:
+            require(index >= old_value, f"{where} decreased from {old_value} to {index}")
+            if index == old_value or index <= log.start:
                 continue
             other = self._durable(group, replica)
             if other is None or index < other.start or other.hard_state.term > status.term:

@@ -52,7 +52,7 @@ class Edge:
     source: int
     target: int
     kind: Kind | None
-    about: str = ""
+    detail: str = ""
 
     def reason(self, source: str, target: str) -> str:
         """Describe the dependency, using the given transaction names.
@@ -61,7 +61,7 @@ class Edge:
         "T1 read x before T2's write"
         """
         assert self.kind is not None, "an edge that leaves an auxiliary node has no description"
-        return self.kind.value.format(source, target, self.about)
+        return self.kind.value.format(source, target, self.detail)
 
 
 class Graph:
@@ -77,10 +77,10 @@ class Graph:
         self.edges.append([])
         return len(self.edges) - 1
 
-    def add(self, source: int, target: int, kind: Kind | None = None, about: str = "") -> None:
+    def add(self, source: int, target: int, kind: Kind | None = None, detail: str = "") -> None:
         """Add an edge, unless it is a self-loop."""
         if source != target:
-            self.edges[source].append(Edge(source, target, kind, about))
+            self.edges[source].append(Edge(source, target, kind, detail))
 
     def cyclic_nodes(self) -> set[int]:
         """Return the nodes left after repeatedly removing sources and then sinks.
@@ -127,25 +127,25 @@ def find_cycle(graph: Graph) -> list[Edge]:
 
 def _cycle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
     """Return the shortest cycle of `first` and edges of `kinds`, or an empty list."""
-    came_by: dict[int, Edge] = {}
+    parent_edges: dict[int, Edge] = {}
     waiting = deque([first])
-    while waiting and first.source not in came_by:
+    while waiting and first.source not in parent_edges:
         edge = waiting.popleft()
-        if edge.target in came_by:
+        if edge.target in parent_edges:
             continue
-        came_by[edge.target] = edge
+        parent_edges[edge.target] = edge
         for following in graph.edges[edge.target]:
             if following.kind is None:
                 waiting.appendleft(following)
             elif following.kind in kinds:
                 waiting.append(following)
-    if first.source not in came_by:
+    if first.source not in parent_edges:
         return []
-    way = [came_by[first.source]]
-    while way[-1] is not first:
-        way.append(came_by[way[-1].source])
+    path = [parent_edges[first.source]]
+    while path[-1] is not first:
+        path.append(parent_edges[path[-1].source])
     cycle: list[Edge] = []
-    for edge in reversed(way):
+    for edge in reversed(path):
         if edge.kind is None:
             cycle[-1] = replace(cycle[-1], target=edge.target)
         else:

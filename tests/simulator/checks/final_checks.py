@@ -48,7 +48,7 @@ def check_run(cluster: Cluster) -> None:
         "jump": cluster.options.config.election_timeout_ms * MILLISECOND,
     }
     check_log_time_rate(cluster.checkers.log(KEY_GROUP), cluster.times, **clocks)
-    check_lease_durations(replayed.clock.lives, cluster.times, **clocks)
+    check_lease_durations(replayed.clock.expired_leases, cluster.times, **clocks)
     watch_logs = [watch_log for watcher in cluster.watchers for watch_log in watcher.watch_logs]
     check_watch_delivery(watch_logs, replayed.events, replayed.model.compacted_revision)
     check_linearizable(history, replayed, cluster)
@@ -59,14 +59,14 @@ def check_linearizable(history: Sequence[Call], replayed: Replay, cluster: Clust
     try:
         check_against_log(history, replayed)
     except Violation as violation:
-        opinion = check_history([*history, *_expiries(replayed, cluster)]).explanation
-        raise Violation(f"{violation}\n{opinion}" if opinion else str(violation)) from None
+        explanation = check_history([*history, *_expiries(replayed, cluster)]).explanation
+        raise Violation(f"{violation}\n{explanation}" if explanation else str(violation)) from None
 
 
 def _expiries(replayed: Replay, cluster: Cluster) -> list[Call]:
     """Return the lease expiries as calls without a client, for checks that lack the log."""
     return [
-        Call(0, cluster.times.appended[one.index, one.term], NEVER, one.ran, None)
+        Call(0, cluster.times.appended[one.index, one.term], NEVER, one.executed, None)
         for one in replayed.applied
-        if isinstance(one.ran, Expire)
+        if isinstance(one.executed, Expire)
     ]

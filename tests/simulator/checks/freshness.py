@@ -17,7 +17,7 @@ from tests.simulator.checks.linearizability import Call
 from tests.simulator.checks.traits import revision_of
 from tests.simulator.world.scheduler import MILLISECOND
 
-CLOCK_GRAIN = 2 * MILLISECOND
+CLOCK_RESOLUTION = 2 * MILLISECOND
 """Nodes round both ends of a measured interval to milliseconds."""
 
 
@@ -43,7 +43,7 @@ def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
             continue
         budget = 0
         if call.staleness is not None:
-            budget = int(call.staleness / (1 - clock_drift)) + CLOCK_GRAIN
+            budget = int(call.staleness / (1 - clock_drift)) + CLOCK_RESOLUTION
         position = bisect_left(ends, call.begin - budget) - 1
         if position < 0:
             continue

@@ -32,8 +32,11 @@ def check_balances(transfers: Sequence[Transfer], balances: Mapping[str, int]) -
         expected[transfer.source] -= transfer.amount
         expected[transfer.target] += transfer.amount
     for account in sorted({*expected, *balances}):
-        has, owed = balances.get(account, 0), expected[account]
-        require(has == owed, f"lost update: account {account} has {has}, expected {owed}")
+        actual, expected_balance = balances.get(account, 0), expected[account]
+        require(
+            actual == expected_balance,
+            f"lost update: account {account} has {actual}, expected {expected_balance}",
+        )
 
 
 def check_total(balances: Mapping[str, int]) -> None:
@@ -44,12 +47,12 @@ def check_total(balances: Mapping[str, int]) -> None:
     )
 
 
-def check_capacity(present: Sequence[str], places: int) -> None:
-    """Check that at most `places` places are taken."""
+def check_capacity(present: Sequence[str], capacity: int) -> None:
+    """Check that at most `capacity` places are taken."""
     taken = len(present)
     require(
-        taken <= places,
-        f"phantom: {sorted(present)} have booked {taken} places, but only {places} exist",
+        taken <= capacity,
+        f"phantom: {sorted(present)} have booked {taken} places, but only {capacity} exist",
     )
 
 

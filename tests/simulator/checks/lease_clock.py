@@ -45,7 +45,7 @@ class ExpiredLease:
 class LeaseClock:
     """Tracks the deadlines of all leases during log replay."""
 
-    lives: list[ExpiredLease] = field(default_factory=list)
+    expired_leases: list[ExpiredLease] = field(default_factory=list)
     """All leases that have expired."""
     _deadlines: dict[LeaseName, int] = field(default_factory=dict)
     _renewals: dict[LeaseName, tuple[int, Entry]] = field(default_factory=dict)
@@ -67,7 +67,7 @@ class LeaseClock:
             requested, leases=tuple(name for name in names if self._deadlines.get(name, 0) <= stamp)
         )
 
-    def ran(
+    def executed(
         self,
         entry: Entry,
         operation: Operation,
@@ -89,8 +89,8 @@ class LeaseClock:
                 self._deadlines[lease] = 0
             case Expire(names), _:
                 for name in names:
-                    if _lives(before, name) and not _lives(after, name):
-                        self.lives.append(ExpiredLease(name, *self._renewals[name], entry))
+                    if _is_alive(before, name) and not _is_alive(after, name):
+                        self.expired_leases.append(ExpiredLease(name, *self._renewals[name], entry))
                         self._deadlines[name] = 0
 
     def _renew(self, lease: LeaseName, ttl_ms: int, entry: Entry) -> None:
@@ -98,30 +98,30 @@ class LeaseClock:
         self._deadlines[lease] = entry.stamp + ttl_ms
 
 
-def _lives(model: ModelState, lease: LeaseName) -> bool:
+def _is_alive(model: ModelState, lease: LeaseName) -> bool:
     if isinstance(lease, bytes):
         return bool(model.keys_under(lease))
     return any(one.identity == lease and not one.is_ending for one in model.leases)
 
 
 def check_lease_durations(
-    lives: Sequence[ExpiredLease], times: Times, *, clock_drift: float, jump: float
+    expired_leases: Sequence[ExpiredLease], times: Times, *, clock_drift: float, jump: float
 ) -> None:
     """Raise Violation if a lease expired too early.
 
     `jump` is the most time that a leader counts for one forward jump of its clock.
     """
     appended, clock_jumps = times.appended, times.clock_jumps
-    for life in lives:
-        begin = appended[life.renewed.index, life.renewed.term]
-        end = appended[life.ended.index, life.ended.term]
+    for expired in expired_leases:
+        begin = appended[expired.renewed.index, expired.renewed.term]
+        end = appended[expired.ended.index, expired.ended.term]
         jumps = bisect_right(clock_jumps, end) - bisect_left(clock_jumps, begin)
-        rounding = ROUNDING * (1 + life.ended.term - life.renewed.term)
-        least = life.ttl_ms * MILLISECOND / (1 + clock_drift) - rounding - jumps * jump
+        rounding = ROUNDING * (1 + expired.ended.term - expired.renewed.term)
+        minimum = expired.ttl_ms * MILLISECOND / (1 + clock_drift) - rounding - jumps * jump
         require(
-            end - begin >= least,
-            f"lease {life.lease!r} of {life.ttl_ms} ms expired early: renewed by entry "
-            f"{life.renewed.index} and expired by entry {life.ended.index}, only "
+            end - begin >= minimum,
+            f"lease {expired.lease!r} of {expired.ttl_ms} ms expired early: renewed by entry "
+            f"{expired.renewed.index} and expired by entry {expired.ended.index}, only "
             f"{(end - begin) / MILLISECOND:g} ms later",
         )
 
@@ -138,9 +138,9 @@ def check_log_time_rate(
         begin, end = (appended[entry.index, entry.term] for entry in (before, after))
         jumps = bisect_right(clock_jumps, end) - bisect_left(clock_jumps, begin)
         passed = (after.stamp - before.stamp) * MILLISECOND
-        most = max(0, end - begin) * (1 + clock_drift) + 2 * ROUNDING + jumps * jump
+        maximum = max(0, end - begin) * (1 + clock_drift) + 2 * ROUNDING + jumps * jump
         require(
-            passed <= most,
+            passed <= maximum,
             f"log time ran fast: it advanced by {passed / MILLISECOND:g} ms between the entries "
             f"{before.index} and {after.index}, but only {(end - begin) / MILLISECOND:g} ms "
             "elapsed",

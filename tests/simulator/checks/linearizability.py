@@ -250,15 +250,17 @@ def search(history: Sequence[Call], initial: ModelState, steps_max: int) -> Verd
                 continue
             if after is not model and evidence.contradicts(call, model, after):
                 continue
-            there = (placed | 1 << number, after)
+            next_node = (placed | 1 << number, after)
             if after is model and call.outcome is not None:
                 # A matching call without effect can come first in any order, so skip the
                 # alternatives.
                 path[-1] = (placed, model, iter(()))
-            if there not in seen:
-                seen.add(there)
-                path.append((*there, frontier.candidates(there[0])))
-                deepest = max(deepest, there, key=lambda place: (place[0] & known).bit_count())
+            if next_node not in seen:
+                seen.add(next_node)
+                path.append((*next_node, frontier.candidates(next_node[0])))
+                deepest = max(
+                    deepest, next_node, key=lambda search_node: (search_node[0] & known).bit_count()
+                )
                 break
         else:
             path.pop()

@@ -54,7 +54,7 @@ class ModelReplica:
     def start_at(self, index: int, term: int, stamp: int) -> None:
         """Make the log start after this entry."""
         self.start = index, term, stamp
-        self.skipped = {place: one for place, one in self.skipped.items() if place > index}
+        self.skipped = {position: one for position, one in self.skipped.items() if position > index}
 
     @property
     def last_index(self) -> int:
@@ -187,12 +187,12 @@ class LogHistory:
         self.boots += 1
         assert recovered.fresh == (self.boots == 1)
         assert (recovered.identity, recovered.boot) == (4711, self.boots)
-        came_back = [model for model in self.possible if model.matches(recovered)]
-        assert came_back, (
+        matching = [model for model in self.possible if model.matches(recovered)]
+        assert matching, (
             f"boot {self.boots}: the recovered state matches no prefix of the writes: {recovered}"
         )
         # Writes without a lasting effect produce equal models, so keep the newest.
-        self.possible = [came_back[-1]]
+        self.possible = [matching[-1]]
 
     def append(self) -> None:
         """Append one to four records that are valid for the model."""
@@ -291,8 +291,8 @@ class LogHistory:
                 )
                 return CheckpointTaken(tuple(applied))
             case "cut":
-                place = held.at(random.randint(held.start[0], held.checkpoint_index))
-                return LogCut(group, held.replica, *place, self.configuration())
+                position = held.at(random.randint(held.start[0], held.checkpoint_index))
+                return LogCut(group, held.replica, *position, self.configuration())
             case "snapshot":
                 index = held.last_index + random.randrange(1, 9)
                 term, stamp = held.hard_state.term, held.at(held.last_index)[2] + 1

@@ -20,7 +20,7 @@ def quorums_intersect(before: Configuration, after: Configuration) -> bool:
     """
     return all(
         any(
-            _writers(writing, half) + _electors(electing, other) > len({*half, *other})
+            _write_quorum(writing, half) + _election_quorum(electing, other) > len({*half, *other})
             for half in (writing.voters, writing.outgoing)
             for other in (electing.voters, electing.outgoing)
             if half and other
@@ -29,22 +29,22 @@ def quorums_intersect(before: Configuration, after: Configuration) -> bool:
     )
 
 
-def _writers(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
+def _write_quorum(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
     """Return the write quorum size for one half of a configuration."""
     return min(configuration.write_quorum or len(half) // 2 + 1, len(half))
 
 
-def _electors(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
+def _election_quorum(configuration: Configuration, half: tuple[ReplicaId, ...]) -> int:
     """Return the election quorum size for one half of a configuration."""
     if configuration.write_quorum:
-        return len(half) - _writers(configuration, half) + 1
+        return len(half) - _write_quorum(configuration, half) + 1
     return len(half) // 2 + 1
 
 
 def is_quorum(configuration: Configuration, holders: set[ReplicaId]) -> bool:
     """Return whether `holders` are a write quorum, in both halves of a joint configuration."""
     return all(
-        len(holders.intersection(half)) >= _writers(configuration, half)
+        len(holders.intersection(half)) >= _write_quorum(configuration, half)
         for half in (configuration.voters, configuration.outgoing)
         if half
     )

@@ -65,7 +65,7 @@ class Applied:
     session: int
     sequence: int
     requested: Operation
-    ran: Operation
+    executed: Operation
     """The operation that ran, which covers less than `requested` if a limit truncated it."""
     outcome: Outcome
     before: ModelState
@@ -115,10 +115,10 @@ class Replay:
             status = machine.status()
             where = f"group {self.group}, entry {entry.index}"
             for name in ("revision", "compacted_revision"):
-                was, now = getattr(before, name), getattr(self.model, name)
+                old_value, now = getattr(before, name), getattr(self.model, name)
                 actual = getattr(status, name)
                 require(actual == now, f"{where}: {name} is {actual}, expected {now}")
-                require(now >= was, f"{where}: {name} decreased from {was} to {now}")
+                require(now >= old_value, f"{where}: {name} decreased from {old_value} to {now}")
             private = sum(item.lease == PRIVATE for item in self.model.items)
             leases = len(self.model.leases) + private
             require(status.leases == leases, f"{where}: {status.leases} leases, expected {leases}")
@@ -159,21 +159,27 @@ class Replay:
             self._results[number] = encoded
         if isinstance(operation, Expire):
             operation = self.clock.over(operation, entry.stamp)
-        ran, outcome = outcome_of(operation, result)
+        executed, outcome = outcome_of(operation, result)
         before = self.model
-        self.model, expected = before.apply(ran)
-        require(outcome == expected, f"{where}: {ran} returned {outcome}, expected {expected}")
-        self.clock.ran(entry, ran, outcome, before, self.model)
+        self.model, expected = before.apply(executed)
+        require(outcome == expected, f"{where}: {executed} returned {outcome}, expected {expected}")
+        self.clock.executed(entry, executed, outcome, before, self.model)
         self.past.setdefault(self.model.revision, self.model)
         self.applied.append(
-            Applied(entry.index, entry.term, *number, operation, ran, outcome, before, self.model)
+            Applied(
+                entry.index, entry.term, *number, operation, executed, outcome, before, self.model
+            )
         )
 
     def _name_leases(self, machine: KvMachine, applied: Iterable[Applied]) -> None:
         """Record the IDs of the private leases that an entry created and that still exist."""
         for one in applied:
-            if isinstance(one.ran, Put) and isinstance(one.outcome, Written) and one.ran.ttl_ms:
-                key = one.outcome.key or one.ran.key
+            if (
+                isinstance(one.executed, Put)
+                and isinstance(one.outcome, Written)
+                and one.executed.ttl_ms
+            ):
+                key = one.outcome.key or one.executed.key
                 response = machine.read(Query(get=Get(key=key)))
                 assert isinstance(response, Result), "a point read must complete immediately"
                 if response.get.item.lease > CHOSEN_MAX:

@@ -175,17 +175,17 @@ def test_two_leaders_in_one_term_are_detected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("new", "complaint"),
+    ("new", "expected_error"),
     [
         (HardState(1, 1, 2), "the term decreased"),
         (HardState(2, 3, 2), "a second vote"),
         (HardState(2, 1, 1), "the commit index decreased"),
     ],
 )
-def test_hard_state_regression_is_detected(new: HardState, complaint: str) -> None:
+def test_hard_state_regression_is_detected(new: HardState, expected_error: str) -> None:
     cluster = Cluster()
     cluster.write(1, HardStateChanged(GROUP, 1, HardState(2, 1, 2)))
-    with pytest.raises(Violation, match=complaint):
+    with pytest.raises(Violation, match=expected_error):
         cluster.append(1, HardStateChanged(GROUP, 1, new))
 
 
@@ -351,15 +351,15 @@ def test_reused_replica_id_is_detected() -> None:
     cluster = Cluster()
     without = replace(THREE, voters=(1, 2), members=THREE.members[:2])
     again = replace(THREE, members=(*without.members, Member(3, 44)))
-    for place, configuration in enumerate((THREE, without, again), 1):
+    for index, configuration in enumerate((THREE, without, again), 1):
         for replica in (1, 2):
-            content = replace(change(place), payload=configuration.encode())
+            content = replace(change(index), payload=configuration.encode())
             cluster.log(replica, content)
         if configuration is again:
             with pytest.raises(Violation, match="reuses the replica ID 3"):
-                cluster.report_status(1, commit=place, leads=True, configuration=without)
+                cluster.report_status(1, commit=index, leads=True, configuration=without)
         else:
-            cluster.report_status(1, commit=place, leads=True, configuration=without)
+            cluster.report_status(1, commit=index, leads=True, configuration=without)
 
 
 def test_configuration_change_after_previous_commit_passes() -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulator.checks.checkers import Violation
-from tests.simulator.checks.freshness import CLOCK_GRAIN, check_freshness
+from tests.simulator.checks.freshness import CLOCK_RESOLUTION, check_freshness
 from tests.simulator.checks.linearizability import NEVER, Call
 from tests.simulator.checks.operations import Found, Get, Put, Written
 from tests.simulator.world.scheduler import MILLISECOND, SECOND
@@ -45,7 +45,7 @@ def test_revision_decrease_between_writes_is_detected() -> None:
 def test_staleness_bound_is_measured_from_read_start() -> None:
     bound = 100 * MILLISECOND
     written = wrote(0, SECOND, 2)
-    in_time = SECOND + bound + CLOCK_GRAIN
+    in_time = SECOND + bound + CLOCK_RESOLUTION
     check_freshness([written, read(in_time, 9 * SECOND, 1, bound)], clock_drift=0.0)
     with pytest.raises(Violation, match="stale by more than 102 ms"):
         check_freshness([written, read(in_time + 1, 9 * SECOND, 1, bound)], clock_drift=0.0)

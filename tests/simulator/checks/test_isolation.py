@@ -29,9 +29,9 @@ def test_partial_transfer_is_detected_in_total() -> None:
 
 
 def test_overbooking_is_reported_as_phantom() -> None:
-    check_capacity(["ann", "bob"], places=2)
+    check_capacity(["ann", "bob"], capacity=2)
     with pytest.raises(Violation, match="phantom"):
-        check_capacity(["ann", "bob", "eve"], places=2)
+        check_capacity(["ann", "bob", "eve"], capacity=2)
 
 
 def seen(number: int, begin: int, end: int) -> Observation:

@@ -121,8 +121,11 @@ def test_expiry_command_ends_only_overdue_leases() -> None:
             (160, [private]),
         )
     )
-    lives = [(life.lease, life.renewed.index, life.ended.index) for life in replayed.clock.lives]
-    assert lives == [(5, 2, 5), (b"a", 3, 6)]
+    expired_leases = [
+        (expired.lease, expired.renewed.index, expired.ended.index)
+        for expired in replayed.clock.expired_leases
+    ]
+    assert expired_leases == [(5, 2, 5), (b"a", 3, 6)]
     assert replayed.model.leases == ()
 
 
@@ -135,7 +138,7 @@ def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> 
     both = Entry(2, 1, EntryKind.COMMANDS, 10, 1, batch.SerializeToString())
     end = Entry(3, 1, EntryKind.COMMANDS, 1000, 1, expire.payload)
     replayed = replay_entries([grant, both, end])
-    assert [life.lease for life in replayed.clock.lives] == [5]
+    assert [expired.lease for expired in replayed.clock.expired_leases] == [5]
 
 
 def test_a_private_lease_keeps_its_name_when_its_key_is_incremented_in_the_same_entry() -> None:

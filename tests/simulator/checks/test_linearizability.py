@@ -185,10 +185,11 @@ def test_rejection_without_cause_is_detected() -> None:
 
 
 def test_search_over_step_limit_is_undecided() -> None:
-    puzzle = [unknown(number, Put(A, b"%d" % number)) for number in range(12)]
+    unknown_writes = [unknown(number, Put(A, b"%d" % number)) for number in range(12)]
     impossible = call(99, 100, Get(A), found(2, b"never written", 2))
     assert (
-        search([*puzzle, impossible], ModelState.unnumbered(), steps_max=100).linearizable is None
+        search([*unknown_writes, impossible], ModelState.unnumbered(), steps_max=100).linearizable
+        is None
     )
 
 
@@ -201,9 +202,9 @@ def test_explanation_names_key_and_expected_outcome() -> None:
 
 def test_keys_are_partitioned_unless_an_operation_spans_them() -> None:
     puts = [call(0, 1, Put(key, b"1"), Written(2 + n)) for n, key in enumerate((A, B, b"c"))]
-    tie = call(2, 3, Transaction(((A, None),), (Put(B, b"2"),), ()), Decided(4, False, ()))
+    linking_call = call(2, 3, Transaction(((A, None),), (Put(B, b"2"),), ()), Decided(4, False, ()))
     assert [keys for keys, _ in partition(puts)] == [(A,), (B,), (b"c",)]
-    assert [keys for keys, _ in partition([*puts, tie])] == [(A, B), (b"c",)]
+    assert [keys for keys, _ in partition([*puts, linking_call])] == [(A, B), (b"c",)]
 
 
 def test_violation_across_linked_keys_is_detected() -> None:

@@ -56,16 +56,16 @@ def test_non_client_submission_has_no_operation() -> None:
 
 def test_a_page_forwards_ends_before_its_next_key() -> None:
     page = Result(range=RangeResult(revision=7, items=[Item(key=b"a")], next_key=b"c"))
-    ran, outcome = outcome_of(Scan(b"a", b"z"), page)
-    assert ran == Scan(b"a", b"c")
+    executed, outcome = outcome_of(Scan(b"a", b"z"), page)
+    assert executed == Scan(b"a", b"c")
     assert isinstance(outcome, Found)
 
 
 def test_a_page_backwards_begins_after_its_next_key() -> None:
     page = Result(range=RangeResult(revision=7, items=[Item(key=b"c"), Item(key=b"b")]))
     page.range.next_key = b"a"
-    ran, outcome = outcome_of(Scan(b"a", b"z"), page, reverse=True)
-    assert ran == Scan(b"a\0", b"z")
+    executed, outcome = outcome_of(Scan(b"a", b"z"), page, reverse=True)
+    assert executed == Scan(b"a\0", b"z")
     assert isinstance(outcome, Found)
     assert [item.key for item in outcome.items] == [b"b", b"c"]
 
@@ -93,6 +93,6 @@ def test_workload_generates_every_write_type() -> None:
         for workload in [Workload(draw_options(seed), random.Random(seed), random.Random(-seed))]
         for _ in range(50)
     }
-    of_keys = {"Put", "Increment", "Transaction", "Delete", "Compact", "DeleteRange"}
-    assert kinds == of_keys | {"Grant", "KeepAlive", "Revoke"}
+    key_operations = {"Put", "Increment", "Transaction", "Delete", "Compact", "DeleteRange"}
+    assert kinds == key_operations | {"Grant", "KeepAlive", "Revoke"}
     assert len(SINGLE_KEY_WRITES) + len(MANY_KEY_WRITES) == 8

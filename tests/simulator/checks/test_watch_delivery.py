@@ -18,7 +18,7 @@ def event(revision: int, key: bytes = b"a") -> WatchEvent:
     return WatchEvent(item=item, previous=old)
 
 
-HAPPENED = [event(revision) for revision in range(2, 8)]
+EVENTS = [event(revision) for revision in range(2, 8)]
 
 
 def watch_log(*revisions: int) -> WatchLog:
@@ -26,16 +26,16 @@ def watch_log(*revisions: int) -> WatchLog:
     one = WatchLog(WatchCreate(key=b"a", previous=True), begin=2, since=2)
     for revision in revisions:
         one.record(event(revision))
-    one.reach(7)
+    one.record_progress(7)
     return one
 
 
 def test_watch_with_all_events_passes() -> None:
-    check_watch_delivery([watch_log(2, 3, 4, 5, 6, 7)], HAPPENED, compacted_revision=0)
+    check_watch_delivery([watch_log(2, 3, 4, 5, 6, 7)], EVENTS, compacted_revision=0)
     gap = watch_log()
     gap.gaps.append((0, 5))
-    gap.events += HAPPENED[3:]
-    check_watch_delivery([gap], HAPPENED, compacted_revision=4)
+    gap.events += EVENTS[3:]
+    check_watch_delivery([gap], EVENTS, compacted_revision=4)
 
 
 def forge(one: WatchLog) -> None:
@@ -52,7 +52,7 @@ def claim_a_gap(one: WatchLog) -> None:
 
 
 @pytest.mark.parametrize(
-    ("revisions", "spoil", "complaint"),
+    ("revisions", "tamper", "expected_error"),
     [
         ((2, 3, 5, 6, 7), None, "event 3"),
         ((2, 3, 3, 4, 5, 6, 7), None, "event 3"),
@@ -64,13 +64,13 @@ def claim_a_gap(one: WatchLog) -> None:
     ],
 )
 def test_wrong_watch_delivery_is_detected(
-    revisions: tuple[int, ...], spoil: Callable[[WatchLog], None] | None, complaint: str
+    revisions: tuple[int, ...], tamper: Callable[[WatchLog], None] | None, expected_error: str
 ) -> None:
     one = watch_log(*revisions)
-    if spoil is not None:
-        spoil(one)
-    with pytest.raises(Violation, match=complaint):
-        check_watch_delivery([one], HAPPENED, compacted_revision=3)
+    if tamper is not None:
+        tamper(one)
+    with pytest.raises(Violation, match=expected_error):
+        check_watch_delivery([one], EVENTS, compacted_revision=3)
 
 
 def test_redelivered_event_must_match_original() -> None:

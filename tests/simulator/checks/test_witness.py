@@ -325,10 +325,10 @@ def test_range_delete_truncated_by_limit_passes() -> None:
 
 def test_a_replica_that_differs_from_the_log_is_detected() -> None:
     recording = two_writes()
-    honest = MachineStatus(3, 1, 3, 3, 0, 1, 0)
-    recording.seen = {3: (honest, "n1")}
+    correct = MachineStatus(3, 1, 3, 3, 0, 1, 0)
+    recording.seen = {3: (correct, "n1")}
     recording.check()
-    recording.seen = {3: (replace(honest, revision=4), "n2")}
+    recording.seen = {3: (replace(correct, revision=4), "n2")}
     with pytest.raises(Violation, match="node n2 has"):
         recording.check()
 

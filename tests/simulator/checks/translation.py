@@ -174,9 +174,9 @@ def _operation_of(part: Part) -> command_pb2.Operation:
             assert_never(part)
 
 
-def request_of(giver: int, sequence: int) -> command_pb2.RequestId:
+def request_of(client: int, sequence: int) -> command_pb2.RequestId:
     """Return the request ID for a client without a session and its sequence number."""
-    name = NUMBERS.pack(NAMED + giver, sequence)
+    name = NUMBERS.pack(NAMED + client, sequence)
     return command_pb2.RequestId(id=name, digest=name)
 
 
@@ -186,8 +186,8 @@ def request_of(giver: int, sequence: int) -> command_pb2.RequestId:
 def number_of(submission: command_pb2.Submission) -> tuple[int, int]:
     """Return a command's session and sequence or their equivalent, or (0, 0) if it has none."""
     if submission.HasField("request"):
-        giver, sequence = NUMBERS.unpack(submission.request.id)
-        return giver, sequence
+        client, sequence = NUMBERS.unpack(submission.request.id)
+        return client, sequence
     return submission.session, submission.sequence
 
 
@@ -307,8 +307,8 @@ def outcome_of(
             return operation, Deleted(result.delete.revision, int(result.delete.deleted))
         case DeleteRange(start, end, limit), "delete_range":
             response = result.delete_range
-            ran = DeleteRange(start, response.next_key or end, limit)
-            return ran, Deleted(response.revision, response.deleted)
+            executed = DeleteRange(start, response.next_key or end, limit)
+            return executed, Deleted(response.revision, response.deleted)
         case Increment(), "increment":
             return operation, Incremented(result.increment.revision, result.increment.value)
         case Compact(), "compact":
@@ -349,20 +349,20 @@ def _transaction_outcome(
     branch = transaction.success if response.succeeded else transaction.failure
     if len(branch) != len(response.results):
         raise UnexpectedResponse(f"unexpected response to {transaction}: {response}")
-    ran: list[Part] = []
+    executed: list[Part] = []
     outcomes: list[Outcome] = []
     for part, result in zip(branch, response.results, strict=True):
-        did, outcome = outcome_of(part, result)
-        if not isinstance(did, Part) or not isinstance(outcome, PartOutcome):
+        executed_part, outcome = outcome_of(part, result)
+        if not isinstance(executed_part, Part) or not isinstance(outcome, PartOutcome):
             raise UnexpectedResponse(
                 f"unexpected response to {part} inside a transaction: {result}"
             )
-        ran.append(did)
+        executed.append(executed_part)
         outcomes.append(replace(outcome, revision=0))
     decided = Decided(response.revision, response.succeeded, tuple(outcomes))
     if response.succeeded:
-        return replace(transaction, success=tuple(ran)), decided
-    return replace(transaction, failure=tuple(ran)), decided
+        return replace(transaction, success=tuple(executed)), decided
+    return replace(transaction, failure=tuple(executed)), decided
 
 
 def item_of(item: command_pb2.Item) -> Item:

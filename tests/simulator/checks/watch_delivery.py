@@ -29,7 +29,7 @@ def check_watch_delivery(
                     f"compacted revision is {compacted_revision}",
                 )
                 since = max(since, oldest)
-            if event.item.mod_revision < since or not _wants(watch_log.wanted, event):
+            if event.item.mod_revision < since or not _matches(watch_log.wanted, event):
                 continue
             if received == len(watch_log.events):
                 missed = not watch_log.is_over and event.item.mod_revision < watch_log.since
@@ -57,7 +57,7 @@ def check_watch_delivery(
         )
 
 
-def _wants(wanted: WatchCreate, event: WatchEvent) -> bool:
+def _matches(wanted: WatchCreate, event: WatchEvent) -> bool:
     key = event.item.key
     if wanted.without_puts if event.item.version else wanted.without_deletes:
         return False

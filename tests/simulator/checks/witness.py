@@ -46,7 +46,7 @@ from tests.simulator.checks.operations import (
 from tests.simulator.checks.replay import Applied, Replay
 from tests.simulator.checks.traits import is_read, revision_of
 
-Place = int
+Position = int
 """A position in the log: 2, 4, 6... are the commands and 1, 3, 5... are the gaps around them."""
 
 
@@ -56,7 +56,7 @@ class Witness:
 
     replayed: Replay
     history: Sequence[Call]
-    places: dict[int, Place] = field(default_factory=dict)
+    positions_by_call: dict[int, Position] = field(default_factory=dict)
     """The log position of each call, by its number in the history."""
     models: list[ModelState] = field(default_factory=list)
     """The model before the first command and after each command."""
@@ -68,7 +68,7 @@ class Witness:
         self.models = [first, *(one.after for one in applied)]
         self._find_writes()
         self._require_owners()
-        self._place()
+        self._assign_positions()
 
     # --- Matching effects to calls ---
 
@@ -79,25 +79,25 @@ class Witness:
             for position, one in enumerate(self.replayed.applied)
             if one.session
         }
-        nameless: dict[tuple[Operation, Outcome], deque[int]] = {}
+        sessionless: dict[tuple[Operation, Outcome], deque[int]] = {}
         for position, one in enumerate(self.replayed.applied):
             if not one.session and one.changes:
-                nameless.setdefault((one.ran, one.outcome), deque()).append(position)
+                sessionless.setdefault((one.executed, one.outcome), deque()).append(position)
         lost: list[int] = []
         for number, call in enumerate(self.history):
             if call.session:
                 found = numbered.get((call.session, call.sequence))
                 self._check_acknowledged(call, found)
                 if found is not None:
-                    self.places[number] = 2 * found + 2
+                    self.positions_by_call[number] = 2 * found + 2
             elif call.outcome is None:
                 lost.append(number)
             elif _has_effect(call.outcome):
-                positions = nameless.get((call.operation, call.outcome))
+                positions = sessionless.get((call.operation, call.outcome))
                 require(bool(positions), f"an acknowledged write is not in the log: {call}")
                 assert positions is not None
-                self.places[number] = 2 * positions.popleft() + 2
-        self._find_lost(lost, nameless.values())
+                self.positions_by_call[number] = 2 * positions.popleft() + 2
+        self._find_lost(lost, sessionless.values())
 
     def _check_acknowledged(self, call: Call, position: int | None) -> None:
         if call.outcome is None:
@@ -106,9 +106,9 @@ class Witness:
         assert position is not None
         one = self.replayed.applied[position]
         require(
-            (one.ran, one.outcome) == (call.operation, call.outcome),
+            (one.executed, one.outcome) == (call.operation, call.outcome),
             f"the response of {call} differs from entry {one.index} of the log, in which "
-            f"{one.ran} returned {one.outcome}",
+            f"{one.executed} returned {one.outcome}",
         )
 
     def _find_lost(self, lost: list[int], left: Iterable[deque[int]]) -> None:
@@ -125,15 +125,15 @@ class Witness:
         for number in sorted(lost, key=lambda number: self.history[number].begin):
             waiting = positions.get(self.history[number].operation)
             if waiting:
-                self.places[number] = 2 * waiting.popleft() + 2
+                self.positions_by_call[number] = 2 * waiting.popleft() + 2
 
     def _require_owners(self) -> None:
-        owned = set(self.places.values())
-        require(len(owned) == len(self.places), "two calls match the same log command")
+        owned = set(self.positions_by_call.values())
+        require(len(owned) == len(self.positions_by_call), "two calls match the same log command")
         for position, one in enumerate(self.replayed.applied):
-            mine = 2 * position + 2 in owned or not one.changes or _is_automatic(one)
+            is_explained = 2 * position + 2 in owned or not one.changes or _is_automatic(one)
             require(
-                mine,
+                is_explained,
                 f"entry {one.index} of the log applied {one.requested} (session {one.session}, "
                 f"sequence {one.sequence}), which matches no client call: it was never sent, was "
                 "applied twice, or was reported as not applied",
@@ -141,33 +141,33 @@ class Witness:
 
     # --- Real-time order ---
 
-    def _place(self) -> None:
+    def _assign_positions(self) -> None:
         """Place the calls in order of their start, each as early as finished calls allow."""
         revisions = [model.revision for model in self.models]
-        ended: list[tuple[int, int, Place]] = []
-        bound: Place = 0
+        ended: list[tuple[int, int, Position]] = []
+        bound: Position = 0
         bound_by: Call | None = None
         for number, call in sorted(
             enumerate(self.history), key=lambda pair: (pair[1].earliest, pair[0])
         ):
             while ended and ended[0][0] < call.earliest:
-                _, other, place = heapq.heappop(ended)
-                if place > bound:
-                    bound, bound_by = place, self.history[other]
-            place = self.places.get(number, 0)
-            if call.outcome is not None and not place:
-                place = self._gap(call, bound, revisions)
-            elif not place:
+                _, other, call_position = heapq.heappop(ended)
+                if call_position > bound:
+                    bound, bound_by = call_position, self.history[other]
+            call_position = self.positions_by_call.get(number, 0)
+            if call.outcome is not None and not call_position:
+                call_position = self._gap(call, bound, revisions)
+            elif not call_position:
                 continue
             require(
-                place > bound or (place == bound and place % 2 == 1),
-                f"not linearizable: {self._describe(call, place)}\n"
+                call_position > bound or (call_position == bound and call_position % 2 == 1),
+                f"not linearizable: {self._describe(call, call_position)}\n"
                 "began after this call had ended: "
                 f"{bound_by and self._describe(bound_by, bound)}",
             )
-            heapq.heappush(ended, (call.end, number, place))
+            heapq.heappush(ended, (call.end, number, call_position))
 
-    def _gap(self, call: Call, bound: Place, revisions: list[int]) -> Place:
+    def _gap(self, call: Call, bound: Position, revisions: list[int]) -> Position:
         """Return the first position between commands at which the read gets its response.
 
         Positions at or after `bound` are preferred.
@@ -181,10 +181,10 @@ class Witness:
         for position in range(low, high):
             if self._outcome(call.operation, self.models[position]) != call.outcome:
                 continue
-            place = 2 * position + 1
-            if place >= bound:
-                return place
-            early = place
+            call_position = 2 * position + 1
+            if call_position >= bound:
+                return call_position
+            early = call_position
         require(early > 0, f"no state of the log matches {call}")
         return early
 
@@ -204,13 +204,13 @@ class Witness:
         assert isinstance(outcome, Found), "a historical read must return items"
         return replace(outcome, revision=model.revision)
 
-    def _describe(self, call: Call, place: Place) -> str:
+    def _describe(self, call: Call, call_position: Position) -> str:
         end = "..." if call.outcome is None else call.end
-        model = self.models[(place - 1) // 2]
+        model = self.models[(call_position - 1) // 2]
         kind = "read" if is_read(call.operation) else "write"
         return (
             f"{kind} of client {call.client} [{call.earliest}, {end}] {call.operation} saw "
-            f"{call.outcome}, which matches revision {model.revision} (position {place})"
+            f"{call.outcome}, which matches revision {model.revision} (position {call_position})"
         )
 
 

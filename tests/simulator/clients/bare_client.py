@@ -65,7 +65,7 @@ class SimulatedClient(Protocol):
     """The number of operations that may still be started."""
     completed: int
     unknown: int
-    patient: bool
+    faults_stopped: bool
     """Whether the faults have stopped, after which requests are never abandoned."""
 
     def start(self) -> None:
@@ -134,13 +134,13 @@ class Client:
     """A client that sends individual frames without a stream."""
 
     endpoint: int
-    around: ClientContext
+    context: ClientContext
     generator: random.Random
     reads: float = 0.0
     budget: int = 0
     completed: int = 0
     unknown: int = 0
-    patient: bool = False
+    faults_stopped: bool = False
     target: int = 0
     session: int = 0
     opening: Request | None = None
@@ -157,7 +157,7 @@ class Client:
         self._think()
 
     def _any_node(self) -> int:
-        return self.generator.choice(list(self.around.nodes.values()))
+        return self.generator.choice(list(self.context.nodes.values()))
 
     @property
     def idle(self) -> bool:
@@ -174,17 +174,17 @@ class Client:
     # --- Starting operations ---
 
     def _think(self) -> None:
-        delay = int(self.generator.expovariate(1 / self.around.options.think_mean))
-        self.around.scheduler.after(delay, self._work)
+        delay = int(self.generator.expovariate(1 / self.context.options.think_mean))
+        self.context.scheduler.after(delay, self._work)
 
     def _work(self) -> None:
-        burst = self.generator.randrange(1, self.around.options.in_flight + 1)
+        burst = self.generator.randrange(1, self.context.options.in_flight + 1)
         for _ in range(burst):
             in_flight = len(self.requests) + len(self.waiting)
-            if self.budget > 0 and in_flight < self.around.options.in_flight:
+            if self.budget > 0 and in_flight < self.context.options.in_flight:
                 self.budget -= 1
-                self._begin(*self.around.workload.choose(self.reads))
-        if not self.patient and not self.requests and self.session and self._chance(0.01):
+                self._begin(*self.context.workload.choose(self.reads))
+        if not self.faults_stopped and not self.requests and self.session and self._chance(0.01):
             self._close_session()
         self._think()
 
@@ -192,14 +192,14 @@ class Client:
         return probability > 0 and self.generator.random() < probability
 
     def _begin(self, operation: Operation, staleness: int | None) -> None:
-        now = self.around.scheduler.now
+        now = self.context.scheduler.now
         if isinstance(operation, Get | Scan):
             self._send(self._register(Request(0, operation, None, now, staleness)))
             return
         request = Request(0, operation, submission_of(operation), now)
-        if self._chance(self.around.options.without_session):
+        if self._chance(self.context.options.without_session):
             self._send(self._register(request))
-        elif supports_request_id(request) and self._chance(self.around.options.request_ids):
+        elif supports_request_id(request) and self._chance(self.context.options.request_ids):
             assert request.submission is not None
             self._register(request)
             request.submission.request.CopyFrom(request_of(self.endpoint, request.number))
@@ -223,7 +223,7 @@ class Client:
         if not self.session:
             if self.opening is None:
                 body = command_pb2.Submission(session_open=command_pb2.SessionOpen())
-                self.opening = self._register(Request(0, None, body, self.around.scheduler.now))
+                self.opening = self._register(Request(0, None, body, self.context.scheduler.now))
                 self._send(self.opening)
             return
         while self.waiting and self._window_has_space():
@@ -237,7 +237,7 @@ class Client:
     def _window_has_space(self) -> bool:
         return (
             self.next_sequence
-            < self._acknowledged_below() + self.around.options.config.session_window
+            < self._acknowledged_below() + self.context.options.config.session_window
         )
 
     def _acknowledged_below(self) -> int:
@@ -250,7 +250,7 @@ class Client:
 
     def _close_session(self) -> None:
         body = command_pb2.Submission(session_close=command_pb2.SessionClose(session=self.session))
-        self._send(self._register(Request(0, None, body, self.around.scheduler.now)))
+        self._send(self._register(Request(0, None, body, self.context.scheduler.now)))
         self._forget_session()
 
     def _forget_session(self) -> None:
@@ -261,12 +261,12 @@ class Client:
         """Record unknown outcomes for the unanswered requests of an expired session."""
         if session != self.session:
             return
-        idle_ms = self.around.options.config.session_idle_ms
-        if idle_ms * MILLISECOND > 2 * self.around.scheduler.now:
+        idle_ms = self.context.options.config.session_idle_ms
+        if idle_ms * MILLISECOND > 2 * self.context.scheduler.now:
             raise UnexpectedResponse(
                 f"session {session} expired, but it cannot have been idle for {idle_ms} ms"
             )
-        self.around.trace.note(f"c{self.endpoint}", f"session {session} expired")
+        self.context.trace.note(f"c{self.endpoint}", f"session {session} expired")
         self._forget_session()
         for request in list(self.requests.values()):
             if request.submission is not None and request.submission.session == session:
@@ -276,12 +276,12 @@ class Client:
 
     def _send(self, request: Request) -> None:
         if not self.outgoing:
-            self.around.scheduler.after(0, self._flush)
+            self.context.scheduler.after(0, self._flush)
         self.outgoing.append(request)
         request.attempts += 1
         attempt = request.attempts
-        timeout = int(self.around.options.timeout * self.generator.uniform(0.7, 1.5))
-        self.around.scheduler.after(
+        timeout = int(self.context.options.timeout * self.generator.uniform(0.7, 1.5))
+        self.context.scheduler.after(
             timeout + request.pause, lambda: self._timed_out(request, attempt)
         )
 
@@ -313,7 +313,7 @@ class Client:
             frame.inquiries.append(inquiry)
         if requests:
             data = frame.SerializeToString()
-            self.around.network.send(self.endpoint, self.target, data, repeatable=repeatable)
+            self.context.network.send(self.endpoint, self.target, data, repeatable=repeatable)
 
     def _query(self, request: Request) -> command_pb2.Query:
         assert isinstance(request.operation, Get | Scan)
@@ -328,11 +328,13 @@ class Client:
             return
         self.target = self._any_node()
         if self._is_at_most_once(request) or (
-            not self.patient and self._chance(self.around.options.give_up) and request.operation
+            not self.faults_stopped
+            and self._chance(self.context.options.give_up)
+            and request.operation
         ):
             self._end(request, None)
             return
-        if self.patient:
+        if self.faults_stopped:
             # Back off: each retry is a log entry, and fast retries would starve other clients.
             request.pause = min(2 * request.pause + PAUSE_MIN, PAUSE_MAX)
         self._send(request)
@@ -359,7 +361,7 @@ class Client:
                 self._register(request)
             self._send(request)
 
-        self.around.scheduler.after(delay, again)
+        self.context.scheduler.after(delay, again)
 
     # --- Receiving ---
 
@@ -397,7 +399,7 @@ class Client:
         match error.code:
             case code if code in NEVER_APPENDED:
                 if source == self.target:
-                    hinted = self.around.nodes.get(error.leader, source)
+                    hinted = self.context.nodes.get(error.leader, source)
                     self.target = self._any_node() if hinted == source else hinted
                 self._retry_later(request)
             case command_pb2.UNCERTAIN:
@@ -435,11 +437,11 @@ class Client:
         else:
             self.completed += 1
         number = (0, 0) if request.submission is None else number_of(request.submission)
-        self.around.record(
+        self.context.record(
             Call(
                 client=self.endpoint,
                 begin=request.begin,
-                end=NEVER if outcome is None else self.around.scheduler.now,
+                end=NEVER if outcome is None else self.context.scheduler.now,
                 operation=request.operation,
                 outcome=outcome,
                 session=number[0],

@@ -38,7 +38,7 @@ NO_EFFECT = (
 ATTEMPTS_WITH_ID = 3
 WAIT_SECONDS_MAX = 6.0
 """The client's own limit for a call. A node ends a call without a deadline after five seconds."""
-IMPATIENCE_SECONDS = 0.02
+CANCEL_DELAY_MEAN_SECONDS = 0.02
 
 History = dict[object, Call]
 """The calls of one partition. A write is listed as unknown until its result arrives."""
@@ -50,9 +50,9 @@ class GrpcUser:
     def __init__(self, process: Process) -> None:
         self.process = process
         self._generator = generator = process.generator
-        self._impatience = generator.choice((0.0, 0.05, 0.3))
+        self._cancel_chance = generator.choice((0.0, 0.05, 0.3))
         self._request_ids = generator.choice((0.0, 0.3, 0.8))
-        self._restlessness = generator.choice((0.0, 0.02, 0.2))
+        self._reconnect_chance = generator.choice((0.0, 0.02, 0.2))
         self._timeouts = generator.choice(((0.05, 0.3), (0.3, 2.0), (2.0, None)))
         self._numbers = itertools.count(1)
         self._channel: Channel | None = None
@@ -92,7 +92,7 @@ class GrpcUser:
         may_be_applied = False
         for _ in range(ATTEMPTS_WITH_ID if has_id else 1):
             try:
-                ran, received = await self._attempt(operation, method, request)
+                executed, received = await self._attempt(operation, method, request)
             except CallFailed as failure:
                 process.note(f"{method} {number} failed with {failure}")
                 require(failure.code in UNKNOWN + NO_EFFECT, f"{operation} failed with {failure}")
@@ -100,10 +100,11 @@ class GrpcUser:
                 continue
             if outcome is None:
                 history[key] = Call(
-                    process.endpoint, begin, process.now, ran, received, staleness=staleness
+                    process.endpoint, begin, process.now, executed, received, staleness=staleness
                 )
                 outcome = received
-            elif ran == history[key].operation:  # the reads of a txn may be truncated differently
+            elif executed == history[key].operation:
+                # The reads of a txn may be truncated differently, so compare only equal operations.
                 require(received == outcome, f"{operation} returned {outcome}, then {received}")
             if self._chance(0.8):
                 break
@@ -117,13 +118,13 @@ class GrpcUser:
         self, operation: Operation, method: str, request: Message
     ) -> tuple[Operation, Outcome]:
         """Make one call. Return the operation that ran and its outcome, or raise CallFailed."""
-        timeout = None if self.process.patient else self._generator.choice(self._timeouts)
+        timeout = None if self.process.faults_stopped else self._generator.choice(self._timeouts)
         wait = timeout or WAIT_SECONDS_MAX
-        if not self.process.patient and self._chance(self._impatience):
-            wait = self._generator.expovariate(1 / IMPATIENCE_SECONDS)
+        if not self.process.faults_stopped and self._chance(self._cancel_chance):
+            wait = self._generator.expovariate(1 / CANCEL_DELAY_MEAN_SECONDS)
         elif self._chance(0.3):
             wait = WAIT_SECONDS_MAX  # leave it to the node to enforce the deadline
-        if self._chance(self._restlessness):
+        if self._chance(self._reconnect_chance):
             self.disconnect()
         try:
             async with asyncio.timeout(wait):
@@ -131,13 +132,13 @@ class GrpcUser:
                     response = await call.read()
                     require(await call.read() is None, f"{method} has several responses")
         except TimeoutError:
-            if self.process.patient:
+            if self.process.faults_stopped:
                 self.disconnect()
             raise CallFailed("", "cancelled by the client") from None
         except CallFailed as failure:
             if failure.code in REJECTIONS:
                 return operation, Rejected(ErrorCode.Value(failure.code))
-            if self.process.patient or self._chance(0.5):
+            if self.process.faults_stopped or self._chance(0.5):
                 self.disconnect()
             raise
         assert response is not None, f"{method} ended with OK but has no response"

@@ -99,7 +99,7 @@ class GrpcWatch:
             )
             log.record(WatchEvent(item=change.item, previous=previous))
         for group, log in self.logs.items():
-            log.reach(changes.resume[group] - 1)
+            log.record_progress(changes.resume[group] - 1)
             require(
                 log.to_skip <= log.seen,
                 f"a resumed watch passed known events of group {group}: {log.events[-1:]}",

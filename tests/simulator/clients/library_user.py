@@ -43,8 +43,8 @@ from tests.simulator.clients.bare_client import KEY_GROUP, ClientContext
 from tests.simulator.clients.process import Process
 from tests.simulator.world.scheduler import MILLISECOND
 
-PATIENT_SECONDS = 30.0
-IMPATIENCE_SECONDS = 0.02
+LONG_TIMEOUT_SECONDS = 30.0
+CANCEL_DELAY_MEAN_SECONDS = 0.02
 
 REJECTIONS: dict[type[KvorumError], int] = {
     Compacted: command_pb2.COMPACTED,
@@ -57,7 +57,7 @@ REJECTIONS: dict[type[KvorumError], int] = {
 """Errors returned by the state machine, which are recorded in the history."""
 
 
-def _as_it_is(result: Result) -> Result:
+def _identity(result: Result) -> Result:
     return result
 
 
@@ -65,20 +65,20 @@ def _as_it_is(result: Result) -> Result:
 class LibraryUser:
     """The program of one process and its random behavior settings."""
 
-    around: ClientContext
+    context: ClientContext
     generator: random.Random
     kv: AsyncClient = field(init=False)
-    _impatience: float = 0.0
-    _seconds: float = 0.0
-    _closes: float = 0.0
+    _cancel_chance: float = 0.0
+    _timeout_seconds: float = 0.0
+    _close_chance: float = 0.0
     _without_sessions: bool = False
 
     def __post_init__(self) -> None:
         choice = self.generator.choice
-        self._impatience = choice((0.0, 0.0, 0.05, 0.3))
-        self._seconds = choice((0.1, 0.5, 3.0))
-        self._closes = choice((0.0, 0.0, 0.02))
-        self._without_sessions = self._chance(self.around.options.without_session * 2)
+        self._cancel_chance = choice((0.0, 0.0, 0.05, 0.3))
+        self._timeout_seconds = choice((0.1, 0.5, 3.0))
+        self._close_chance = choice((0.0, 0.0, 0.02))
+        self._without_sessions = self._chance(self.context.options.without_session * 2)
 
     def _chance(self, probability: float) -> bool:
         return probability > 0 and self.generator.random() < probability
@@ -91,7 +91,7 @@ class LibraryUser:
             process.note("closed")
 
     async def _work(self, process: Process) -> None:
-        in_flight = self.around.options.in_flight
+        in_flight = self.context.options.in_flight
         while await process.wait_for_next_step():
             available = min(in_flight - process.acts, 1 + process.budget)
             if available <= 0:
@@ -100,11 +100,13 @@ class LibraryUser:
             count = self.generator.randint(1, available)
             process.budget -= count - 1
             for _ in range(count):
-                act = process.begin(self._act(process, *self.around.workload.choose(process.reads)))
-                if not process.patient and self._chance(self._impatience):
-                    wait = self.generator.expovariate(1 / IMPATIENCE_SECONDS)
+                act = process.begin(
+                    self._act(process, *self.context.workload.choose(process.reads))
+                )
+                if not process.faults_stopped and self._chance(self._cancel_chance):
+                    wait = self.generator.expovariate(1 / CANCEL_DELAY_MEAN_SECONDS)
                     process.loop.call_later(wait, act.cancel)
-            if not process.patient and self._chance(self._closes):
+            if not process.faults_stopped and self._chance(self._close_chance):
                 return
 
     async def _act(self, process: Process, operation: Operation, staleness: int | None) -> None:
@@ -131,7 +133,7 @@ class LibraryUser:
         """Read one key, or several keys with concurrent independent reads."""
         keys = [get.key]
         if self._chance(0.2):
-            keys += [b"key%d" % number for number in range(self.around.options.keys)]
+            keys += [b"key%d" % number for number in range(self.context.options.keys)]
         reads = [
             self._query(process, query_of(Get(key, get.revision)), staleness, reverse=False)
             for key in keys
@@ -157,12 +159,12 @@ class LibraryUser:
     # --- Calls ---
 
     def _timeout(self, process: Process) -> float:
-        usual = self._seconds * self.generator.uniform(0.3, 2)
-        return PATIENT_SECONDS if process.patient else usual
+        usual = self._timeout_seconds * self.generator.uniform(0.3, 2)
+        return LONG_TIMEOUT_SECONDS if process.faults_stopped else usual
 
     async def _command(self, process: Process, operation: Operation) -> Result:
         batch = CommandBatch(submissions=[submission_of(operation)])
-        decoder = Decoder(batch.submissions[0].WhichOneof("command") or "", _as_it_is)
+        decoder = Decoder(batch.submissions[0].WhichOneof("command") or "", _identity)
         caller = self.kv._caller
         route = caller.dispatcher.route(KEY_GROUP)
         call, future = caller.start_command(route, batch, decoder, self._timeout(process))
@@ -184,7 +186,7 @@ class LibraryUser:
         if staleness is not None:
             query.consistency = Query.STALE
             query.staleness_ms_max = staleness // MILLISECOND
-        decoder = Decoder(query.WhichOneof("query") or "", _as_it_is)
+        decoder = Decoder(query.WhichOneof("query") or "", _identity)
         caller = self.kv._caller
         route = caller.dispatcher.route(KEY_GROUP, any_replica=staleness is not None)
         response = caller.query(route, query, decoder, self._timeout(process))
@@ -214,8 +216,8 @@ class LibraryUser:
         except UnknownOutcome:
             self._record(process, begin, operation, None, call)
             raise
-        ran, received = outcome_of(operation, result, reverse=reverse)
-        self._record(process, begin, ran, received, call, staleness)
+        executed, received = outcome_of(operation, result, reverse=reverse)
+        self._record(process, begin, executed, received, call, staleness)
         return result
 
     def _record(
@@ -228,7 +230,7 @@ class LibraryUser:
         staleness: int | None = None,
     ) -> None:
         process.unknown += outcome is None
-        self.around.record(
+        self.context.record(
             Call(
                 client=process.endpoint,
                 begin=begin,

@@ -147,7 +147,7 @@ class Process:
         self.completed = 0
         self.unknown = 0
         self.failed = 0
-        self.patient = False
+        self.faults_stopped = False
         self.over = False
         self._program = program
         self._scheduler = scheduler
@@ -159,7 +159,7 @@ class Process:
         self._main: asyncio.Task[None] | None = None
         self.acts = 0
         """The number of workload steps in progress."""
-        self._knows_at = 0
+        self._awake_at = 0
 
     @property
     def name(self) -> str:
@@ -177,7 +177,7 @@ class Process:
         """
         if not condition:
             violation = Violation(message)
-            self.loop.complain(violation)
+            self.loop.report_error(violation)
             raise violation
 
     # --- Lifecycle ---
@@ -210,7 +210,7 @@ class Process:
         """Resume a paused or suspended process."""
         if self.suspended:
             self.suspended = False
-            self._knows_at = self._scheduler.now + int(POLL_SECONDS * SECOND) + PASS_MAX
+            self._awake_at = self._scheduler.now + int(POLL_SECONDS * SECOND) + PASS_MAX
         self.note("resume")
         self.paused = False
         self.loop.resume()
@@ -229,21 +229,21 @@ class Process:
     def cancel_tasks(self) -> bool:
         """Cancel the remaining tasks. Return False if they do not finish in time."""
         self._end()
-        afterlife = Scheduler()
-        afterlife.now = self._scheduler.now
-        self.loop.run_detached(afterlife)
-        end = afterlife.now + CLEANUP_TIME
-        while afterlife.now < end and (pending := self.loop.pending_tasks()):
+        cleanup_scheduler = Scheduler()
+        cleanup_scheduler.now = self._scheduler.now
+        self.loop.run_detached(cleanup_scheduler)
+        end = cleanup_scheduler.now + CLEANUP_TIME
+        while cleanup_scheduler.now < end and (pending := self.loop.pending_tasks()):
             for task in pending:
                 task.cancel()
-            afterlife.run(until=afterlife.now + SECOND)
+            cleanup_scheduler.run(until=cleanup_scheduler.now + SECOND)
         self.loop.lost_errors()
         return not self.loop.pending_tasks()
 
     @property
     def is_awake(self) -> bool:
         """Whether the process is running, has no overdue work and has detected any suspend."""
-        is_late = self.loop.is_late or self._scheduler.now < self._knows_at
+        is_late = self.loop.is_late or self._scheduler.now < self._awake_at
         return self.alive and not self.paused and not is_late
 
     # --- Acts ---
@@ -252,7 +252,7 @@ class Process:
         """Wait until another workload step may start. Return False if the run is over."""
         while not self.over:
             pause = self.generator.expovariate(1 / self._think_mean) / SECOND
-            await asyncio.sleep(min(pause, 0.05) if self.patient else pause)
+            await asyncio.sleep(min(pause, 0.05) if self.faults_stopped else pause)
             if self.budget:
                 self.budget -= 1
                 return True
@@ -270,7 +270,7 @@ class Process:
             self.completed += 1
         except (KvorumError, TimeoutError):
             self.failed += 1
-            self.budget += self.patient
+            self.budget += self.faults_stopped
         finally:
             self.acts -= 1
 

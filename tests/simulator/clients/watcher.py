@@ -76,13 +76,13 @@ class WatchLog:
         self.seen += 1
         self.events.append(event)
 
-    def reach(self, revision: int) -> None:
+    def record_progress(self, revision: int) -> None:
         """Record that all events up to `revision` were received."""
         self.begin = self.begin or revision + 1
         if revision >= self.since:
             self.since, self.seen = revision + 1, 0
 
-    def miss(self, oldest_revision: int) -> None:
+    def record_gap(self, oldest_revision: int) -> None:
         """Record that the events before `oldest_revision` were compacted."""
         require(
             oldest_revision > self.since,
@@ -97,15 +97,15 @@ class Watcher:
     """A client that only watches and sends no other requests."""
 
     endpoint: int
-    around: ClientContext
+    context: ClientContext
     generator: random.Random
-    restless: float
+    action_chance: float
     """The probability of a random action every 100 ms."""
     reads: float = 1.0
     budget: int = 0
     completed: int = 0
     unknown: int = 0
-    patient: bool = False
+    faults_stopped: bool = False
     watch_logs: list[WatchLog] = field(default_factory=list)
     _stream: Stream | None = None
     _last_stream: int = 0
@@ -122,12 +122,14 @@ class Watcher:
     @property
     def idle(self) -> bool:
         """Whether all watches have reached the newest revision known to any client."""
-        newest = self.around.workload.newest_revision
-        return self.patient and all(one.is_over or one.since > newest for one in self.watch_logs)
+        newest = self.context.workload.newest_revision
+        return self.faults_stopped and all(
+            one.is_over or one.since > newest for one in self.watch_logs
+        )
 
     def describe(self) -> str:
         """Describe the progress of the watches."""
-        newest = self.around.workload.newest_revision
+        newest = self.context.workload.newest_revision
         return f"watches at {[one.since for one in self.watch_logs if not one.is_over]} of {newest}"
 
     def receive(self, source: int, frame: ClientBytes) -> None:
@@ -137,16 +139,16 @@ class Watcher:
             self._stream.receive(frame)
         else:
             send_reset(
-                frame, lambda response: self.around.network.send(self.endpoint, source, response)
+                frame, lambda response: self.context.network.send(self.endpoint, source, response)
             )
 
     # --- Actions ---
 
     def _think(self) -> None:
-        self.around.scheduler.after(100 * MILLISECOND, self._work)
+        self.context.scheduler.after(100 * MILLISECOND, self._work)
 
     def _work(self) -> None:
-        if not self.patient and self.generator.random() < self.restless:
+        if not self.faults_stopped and self.generator.random() < self.action_chance:
             self.generator.choice((self._begin, self._begin, self._cancel, self._dial))()
         elif self._stream is not None:
             self._send(WatchFrame(progress=[KEY_GROUP]))
@@ -156,7 +158,7 @@ class Watcher:
         """Start a watch on random keys at a random revision."""
         if sum(not one.is_over for one in self.watch_logs) >= WATCHES_MAX:
             return
-        choice, newest = self.generator.choice, self.around.workload.newest_revision
+        choice, newest = self.generator.choice, self.context.workload.newest_revision
         is_range = choice((True, False))
         since = choice((0, 0, 1, self.generator.randint(1, newest), newest + choice((1, 5, 20))))
         wanted = WatchCreate(
@@ -194,12 +196,12 @@ class Watcher:
         self._last_stream += 1
         self._last_watch = 0
         self._numbers.clear()
-        node = self.generator.choice(list(self.around.nodes.values()))
+        node = self.generator.choice(list(self.context.nodes.values()))
         number = self._last_stream
         self._stream = Stream(
             number=number,
-            scheduler=self.around.scheduler,
-            transmit=lambda frame: self.around.network.send(self.endpoint, node, frame),
+            scheduler=self.context.scheduler,
+            transmit=lambda frame: self.context.network.send(self.endpoint, node, frame),
             deliver=lambda data: self._handle_frame(number, WatchedFrame.FromString(data)),
             broken=lambda _: self._lose(number),
             watches=True,
@@ -217,7 +219,7 @@ class Watcher:
             self._stream = None
             self._numbers.clear()
             delay = self.generator.randrange(1, 100 * MILLISECOND)
-            self.around.scheduler.after(delay, self._dial_again)
+            self.context.scheduler.after(delay, self._dial_again)
 
     def _dial_again(self) -> None:
         if self._stream is None:
@@ -232,7 +234,7 @@ class Watcher:
         for mark in frame.progress:
             for number, watch_log in self._numbers.items():
                 if number <= mark.newest_watch:
-                    watch_log.reach(mark.revision)
+                    watch_log.record_progress(mark.revision)
         for end in frame.ended:
             self._end(end)
 
@@ -242,7 +244,7 @@ class Watcher:
         if watch_log is None or self._stream is None:
             return
         if end.error.code == COMPACTED:
-            watch_log.miss(end.error.oldest_revision)
+            watch_log.record_gap(end.error.oldest_revision)
             self._send(WatchFrame(created=[self._number(watch_log)]))
         else:
             self._stream.close()

@@ -42,12 +42,12 @@ def main(arguments: list[str]) -> int:
     options = parse_arguments(arguments)
     one = options.seed is not None
     seeds = [options.seed] if one else range(options.first, options.first + options.seeds)
-    ran = failed = committed = 0
+    runs = failed = committed = 0
     began = time.monotonic()
-    for choice, run in courses(options):
+    for choice, run in runners(options):
         for seed in seeds:
             report = run(seed, print_lines=one)
-            ran += 1
+            runs += 1
             failed += bool(report.failure)
             committed += report.committed
             if report.failure:
@@ -55,11 +55,11 @@ def main(arguments: list[str]) -> int:
                 if one:
                     print(report.details)
     seconds = time.monotonic() - began
-    print(f"{ran} histories in {seconds:.1f} s, {failed} failed, {committed} entries committed")
+    print(f"{runs} histories in {seconds:.1f} s, {failed} failed, {committed} entries committed")
     return 1 if failed else 0
 
 
-def courses(options: argparse.Namespace) -> Iterator[tuple[str, Callable[..., Report]]]:
+def runners(options: argparse.Namespace) -> Iterator[tuple[str, Callable[..., Report]]]:
     """Yield each function to run per seed, with the command-line option that selects it."""
     if options.mutant:
         (broken,) = (each for each in MUTANTS if each.name == options.mutant)

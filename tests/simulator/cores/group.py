@@ -80,11 +80,11 @@ class Group:
         """The number of membership changes that leaders have started."""
         self.reported: tuple[int, Configuration] = (0, configuration)
         """The index and configuration that a leader last reported to the catalog."""
-        self._known_by: list[int] = []
+        self._commit_terms: list[int] = []
         """For each entry, the term in which it was first known to be committed."""
         self._counted = 0
         """The last index that a leader has committed."""
-        self._floors: dict[int, int] = {}
+        self._read_floors: dict[int, int] = {}
         """For each read, the highest applied index when the read started."""
         self._generator = generator
         self.log_line = log_line
@@ -130,7 +130,7 @@ class Group:
             self._check_commit(core)
             self._apply(machine, core, ready.committed)
             for read in ready.reads:
-                floor = self._floors.pop(read.token)
+                floor = self._read_floors.pop(read.token)
                 if read.index is not None:
                     self.reads_served += 1
                     assert read.index >= floor, (
@@ -169,7 +169,7 @@ class Group:
             assert entry.index == machine.applied + 1, "entries must be delivered once and in order"
             if entry.index > len(self.committed):
                 self.committed.append(entry)
-                self._known_by.append(core.term)
+                self._commit_terms.append(core.term)
             known = self.committed[entry.index - 1]
             assert known == entry, (
                 f"two different entries are committed at index {entry.index}: {known}, {entry}"
@@ -179,14 +179,14 @@ class Group:
                 before = machine.applied_configuration
                 machine.applied_configuration = Configuration.decode(entry.payload)
                 machine.configuration_index = entry.index
-                self._dismiss(machine, core, before)
+                self._notify_removed(machine, core, before)
             core.applied(entry.index)
 
     def _check_leader(self, machine: Machine, core: ConsensusCore, term: int) -> None:
         other = self.leaders.setdefault(term, machine.identity)
         assert other == machine.identity, f"n{other} and {machine} are both leader in term {term}"
         log = core.log
-        for entry, known_by in zip(self.committed, self._known_by, strict=True):
+        for entry, known_by in zip(self.committed, self._commit_terms, strict=True):
             if entry.index > log.start_index and known_by < term:
                 held = log.slice(entry.index, 1) if entry.index <= log.last_index else ()
                 assert held == (entry,), f"the leader of term {term} lacks entry {entry.index}"
@@ -235,7 +235,7 @@ class Group:
     def deliver(self, packet: Packet) -> None:
         """Deliver a message as a node would."""
         machine = self.machines[packet.target_machine]
-        if not machine.is_up or not self._is_here(machine, packet):
+        if not machine.is_up or not self._hosts_target(machine, packet):
             return
         core = machine.core
         assert core is not None
@@ -255,7 +255,7 @@ class Group:
             core.step(source, message)
             self.drain(machine)
 
-    def _is_here(self, machine: Machine, packet: Packet) -> bool:
+    def _hosts_target(self, machine: Machine, packet: Packet) -> bool:
         """Return whether the target replica is on `machine`, creating it if appropriate."""
         if machine.replica == packet.target:
             return True
@@ -284,7 +284,7 @@ class Group:
         self.log_line(f"{machine} retires r{machine.replica}")
         machine.retire()
 
-    def _dismiss(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
+    def _notify_removed(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
         """If the replica is the leader, notify the replicas that committed entries removed."""
         if isinstance(core.state, Leader):
             for member in before.members:
@@ -300,7 +300,7 @@ class Group:
             return
         if machine.serves:
             self._take_step(machine, core, placement)
-        elif self._is_gone(machine, core):
+        elif self._is_removed(machine, core):
             self.end(machine)
 
     def _take_step(self, machine: Machine, core: ConsensusCore, placement: Placement) -> None:
@@ -332,7 +332,7 @@ class Group:
                 members = f"{new.voters}/{new.outgoing}/{new.learners}"
                 self.log_line(f"{machine}@{core.term} proposes members {members} at {entry.index}")
 
-    def _is_gone(self, machine: Machine, core: ConsensusCore) -> bool:
+    def _is_removed(self, machine: Machine, core: ConsensusCore) -> bool:
         """Return whether the replica was removed, by the same rules as ``Membership``."""
         applied = machine.applied_configuration
         if machine.was_removed or applied.has_lost(machine.replica):
@@ -360,7 +360,7 @@ class Group:
         """Start a linearizable read."""
         assert machine.core is not None
         if machine.core.read(token):
-            self._floors[token] = len(self.committed)
+            self._read_floors[token] = len(self.committed)
 
     # --- Snapshots and states ---
 

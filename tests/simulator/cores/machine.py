@@ -69,11 +69,11 @@ class Disk:
             assert new.term > old.term or old.vote in (0, new.vote), "a second vote in one term"
             self.hard_state = new
         if write.ready.entries:
-            place = write.ready.entries[0].index - self.start.index - 1
-            assert 0 <= place <= len(self.entries), (
+            position = write.ready.entries[0].index - self.start.index - 1
+            assert 0 <= position <= len(self.entries), (
                 "the write leaves a gap in the log or restores compacted entries"
             )
-            self.entries[place:] = write.ready.entries
+            self.entries[position:] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
         """Discard the entries that the checkpoint covers."""
@@ -87,8 +87,8 @@ class Disk:
 
     def holds(self, entry: Entry) -> bool:
         """Return whether a committed entry is durable here or was compacted."""
-        place = entry.index - self.start.index - 1
-        return place < 0 or (place < len(self.entries) and self.entries[place] == entry)
+        position = entry.index - self.start.index - 1
+        return position < 0 or (position < len(self.entries) and self.entries[position] == entry)
 
 
 class Machine:
@@ -237,9 +237,9 @@ class Machine:
         entries = self.entries()
         return (entries[-1].term, entries[-1].index) if entries else self.start[::-1]
 
-    def agrees_with(self, place: tuple[int, int]) -> bool:
+    def agrees_with(self, position: tuple[int, int]) -> bool:
         """Return whether the log has, or has compacted, an entry with this index and term."""
-        index, term = place
+        index, term = position
         first = self.start[0]
         if index <= first:
             return True

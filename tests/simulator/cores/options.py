@@ -11,7 +11,7 @@ from random import Random
 from kvorum_server.config import Config
 from kvorum_server.consensus import PROTOCOLS
 
-USUAL = {
+PROGRESS_EVENTS = {
     "deliver": 60.0,
     "tick": 25.0,
     "sync": 25.0,
@@ -46,12 +46,12 @@ FAULTS = {
 }
 """The average weight of each fault. Each seed scales each weight."""
 
-MEASURES = (0.0, 0.1, 0.5, 1.0, 2.0, 4.0)
+WEIGHT_FACTORS = (0.0, 0.1, 0.5, 1.0, 2.0, 4.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The options of a core history. `happenings` maps event names to weights."""
+    """The options of a core history. `event_weights` maps event names to weights."""
 
     protocol: str
     machines: int
@@ -62,9 +62,9 @@ class Options:
     payload_bytes_max: int
     config: Config
     steps: int
-    pace: int
+    batch_size: int
     """The number of messages delivered, or writes synced, in one step."""
-    happenings: dict[str, float]
+    event_weights: dict[str, float]
 
 
 def draw_options(seed: int, protocol: str) -> Options:
@@ -93,10 +93,10 @@ def draw_options(seed: int, protocol: str) -> Options:
             learner_lag_entries_max=generator.choice((0, 2)),
         ),
         steps=generator.choice((200, 400, 800)),
-        pace=generator.choice((1, 2, 5)),
-        happenings={
-            **USUAL,
-            **{name: often * generator.choice(MEASURES) for name, often in FAULTS.items()},
+        batch_size=generator.choice((1, 2, 5)),
+        event_weights={
+            **PROGRESS_EVENTS,
+            **{name: weight * generator.choice(WEIGHT_FACTORS) for name, weight in FAULTS.items()},
         },
     )
 
@@ -110,8 +110,8 @@ def as_drawn(options: Options) -> Options:
     return options
 
 
-def _only(options: Options, **happenings: float) -> Options:
-    return replace(options, happenings={**USUAL, **happenings})
+def _only(options: Options, **event_weights: float) -> Options:
+    return replace(options, event_weights={**PROGRESS_EVENTS, **event_weights})
 
 
 def short_terms(options: Options) -> Options:
@@ -119,9 +119,9 @@ def short_terms(options: Options) -> Options:
     config = replace(
         options.config, append_bytes_max=1, append_inflight_max=1, log_inflight_bytes_max=1 << 20
     )
-    often = _only(options, isolate=5, campaign=8)
+    weight = _only(options, isolate=5, campaign=8)
     return replace(
-        often, machines=3, voters=3, payload_bytes_max=1, config=config, steps=800, pace=3
+        weight, machines=3, voters=3, payload_bytes_max=1, config=config, steps=800, batch_size=3
     )
 
 
@@ -133,9 +133,9 @@ def growing_groups(options: Options) -> Options:
         log_inflight_bytes_max=1 << 20,
         learner_lag_entries_max=10,
     )
-    often = _only(options, leave_behind=5, campaign=10, isolate=5)
+    weight = _only(options, leave_behind=5, campaign=10, isolate=5)
     return replace(
-        often,
+        weight,
         machines=5,
         voters=3,
         wanted=5,
@@ -143,7 +143,7 @@ def growing_groups(options: Options) -> Options:
         payload_bytes_max=1,
         config=config,
         steps=100,
-        pace=1,
+        batch_size=1,
     )
 
 
@@ -152,7 +152,7 @@ def changing_members(options: Options) -> Options:
     config = replace(
         options.config, append_bytes_max=1, log_bytes_max=1 << 20, learner_lag_entries_max=10
     )
-    often = _only(
+    weight = _only(
         options,
         tick=5,
         work=1,
@@ -164,18 +164,18 @@ def changing_members(options: Options) -> Options:
         partition=5,
         heal=3,
     )
-    return replace(often, machines=5, voters=3, write_quorum=0, config=config, steps=200)
+    return replace(weight, machines=5, voters=3, write_quorum=0, config=config, steps=200)
 
 
 def lost_states(options: Options) -> Options:
     """Lose states, and deliver no replacement until the faults have stopped."""
-    often = _only(options, lose_state=1, isolate=3, campaign=1, crash=0.2, restart=0.5)
-    return replace(often, machines=3, voters=3, write_quorum=0, payload_bytes_max=1)
+    weight = _only(options, lose_state=1, isolate=3, campaign=1, crash=0.2, restart=0.5)
+    return replace(weight, machines=3, voters=3, write_quorum=0, payload_bytes_max=1)
 
 
 def late_flushes(options: Options) -> Options:
     """Change leaders during snapshot flushes, while few replicas learn the commit index."""
-    often = _only(
+    weight = _only(
         options,
         tick=3,
         propose=15,
@@ -188,18 +188,18 @@ def late_flushes(options: Options) -> Options:
         work=0.3,
     )
     return replace(
-        often, machines=3, voters=3, write_quorum=0, payload_bytes_max=1, steps=800, pace=2
+        weight, machines=3, voters=3, write_quorum=0, payload_bytes_max=1, steps=800, batch_size=2
     )
 
 
 def long_logs(options: Options) -> Options:
     """Use entries that are larger than the log size limit."""
     config = replace(options.config, log_bytes_max=500, log_inflight_bytes_max=1 << 20)
-    often = _only(options, work=1, isolate=4, campaign=4, compact=3, crash=1, restart=1)
-    return replace(often, payload_bytes_max=3000, config=config)
+    weight = _only(options, work=1, isolate=4, campaign=4, compact=3, crash=1, restart=1)
+    return replace(weight, payload_bytes_max=3000, config=config)
 
 
 def full_disks(options: Options) -> Options:
     """Fill disks while other replicas need a snapshot."""
-    often = _only(options, work=2, isolate=5, campaign=2, compact=5, fill_disk=2, heal=1)
-    return replace(often, machines=3, voters=3, write_quorum=0)
+    weight = _only(options, work=2, isolate=5, campaign=2, compact=5, fill_disk=2, heal=1)
+    return replace(weight, machines=3, voters=3, write_quorum=0)

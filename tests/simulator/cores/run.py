@@ -25,7 +25,7 @@ FIRST_IDENTITY = 11
 TRACE_LINES_MAX = 2000
 TIMEOUTS_MAX = 40
 """The time within which a group must recover, in maximum election timeouts."""
-REACH = 8
+REORDER_WINDOW = 8
 """The number of messages that one message may overtake."""
 MESSAGES_MAX = 5000
 """The number of deliveries within which the network must become idle."""
@@ -51,7 +51,7 @@ class Run:
 
     def __init__(self, seed: int, options: Options, log_line: Callable[[str], None]) -> None:
         self.options = options
-        self.dice = random.Random(f"{options.protocol} {seed}")
+        self.generator = random.Random(f"{options.protocol} {seed}")
         self.identities = [FIRST_IDENTITY + number for number in range(options.machines)]
         voters = tuple(self.identities[: options.voters])
         self.group = Group(
@@ -59,14 +59,14 @@ class Run:
             config=options.config,
             identities=self.identities,
             configuration=Configuration.initial(voters, write_quorum=options.write_quorum),
-            generator=self.dice,
+            generator=self.generator,
             log_line=log_line,
         )
         self.now = 0
         self.proposed = 0
         self.reads = 0
         self.late: list[Packet] = []
-        self.hoarders = {one for one in self.identities if self.dice.random() < 0.3}
+        self.late_compactors = {one for one in self.identities if self.generator.random() < 0.3}
         """Machines that compact their log only when it is too long."""
         wanted = self.identities[: options.wanted]
         seats = [Seat(identity=identity, voter=True) for identity in wanted]
@@ -74,12 +74,12 @@ class Run:
 
     def run(self) -> None:
         """Run all phases. Raise AssertionError if an invariant is violated."""
-        happenings: dict[Callable[[], None], float] = {
-            getattr(self, name): often for name, often in self.options.happenings.items()
+        event_weights: dict[Callable[[], None], float] = {
+            getattr(self, name): weight for name, weight in self.options.event_weights.items()
         }
-        weights = list(happenings.values())
+        weights = list(event_weights.values())
         for step, happen in enumerate(
-            self.dice.choices(list(happenings), weights, k=self.options.steps)
+            self.generator.choices(list(event_weights), weights, k=self.options.steps)
         ):
             happen()
             if step % 16 == 0:
@@ -90,31 +90,33 @@ class Run:
         self.check_convergence()
         self.check()
 
-    def some(self) -> Machine | None:
+    def random_machine(self) -> Machine | None:
         """Return a random machine that runs a replica."""
         running = self.group.running()
-        return self.dice.choice(running) if running else None
+        return self.generator.choice(running) if running else None
 
     # --- Events ---
 
     def deliver(self) -> None:
-        for _ in range(self.options.pace):
+        for _ in range(self.options.batch_size):
             network = self.group.network
             if network:
-                self.group.deliver(network.pop(self.dice.randrange(min(len(network), REACH))))
+                self.group.deliver(
+                    network.pop(self.generator.randrange(min(len(network), REORDER_WINDOW)))
+                )
 
     def duplicate(self) -> None:
         if self.group.network:
-            self.group.deliver(self.dice.choice(self.group.network))
+            self.group.deliver(self.generator.choice(self.group.network))
 
     def lose(self) -> None:
         if self.group.network:
-            self.group.network.pop(self.dice.randrange(len(self.group.network)))
+            self.group.network.pop(self.generator.randrange(len(self.group.network)))
 
     def delay(self) -> None:
         """Delay all in-flight messages on one link for a long time."""
         if self.group.network:
-            chosen = self.dice.choice(self.group.network)
+            chosen = self.generator.choice(self.group.network)
             link = chosen.machine, chosen.target_machine
             is_late = [(one.machine, one.target_machine) == link for one in self.group.network]
             self.late += itertools.compress(self.group.network, is_late)
@@ -128,7 +130,7 @@ class Run:
 
     def work(self) -> None:
         """Let connected machines make progress for a while without new faults."""
-        for _ in range(self.dice.randint(1, self.options.config.election_ticks_max)):
+        for _ in range(self.generator.randint(1, self.options.config.election_ticks_max)):
             for machine in self.group.running():
                 self._tick(machine)
             self._settle()
@@ -138,7 +140,7 @@ class Run:
         self._settle()
 
     def tick(self) -> None:
-        if machine := self.some():
+        if machine := self.random_machine():
             self._tick(machine)
 
     def _tick(self, machine: Machine) -> None:
@@ -154,15 +156,15 @@ class Run:
         for machine in self.group.running():
             for _ in range(config.election_ticks_min):
                 self._tick(machine)
-        if first := self.some():
+        if first := self.random_machine():
             for _ in range(config.election_ticks_max - config.election_ticks_min):
                 self._tick(first)
 
     def sync(self) -> None:
-        for _ in range(self.options.pace):
+        for _ in range(self.options.batch_size):
             waiting = [machine for machine in self.group.running() if machine.writes]
             if waiting:
-                machine = self.dice.choice(waiting)
+                machine = self.generator.choice(waiting)
                 self.group.sync(machine)
                 self.group.drain(machine)
 
@@ -171,7 +173,7 @@ class Run:
             self._propose(machine)
 
     def _propose(self, machine: Machine) -> Entry | None:
-        size = self.dice.randint(0, self.options.payload_bytes_max)
+        size = self.generator.randint(0, self.options.payload_bytes_max)
         entry = self.group.propose(machine, b"%d " % self.proposed + bytes(size))
         self.proposed += entry is not None
         self.group.drain(machine)
@@ -186,16 +188,18 @@ class Run:
     def reconcile(self) -> None:
         """Reconcile the members, possibly with an outdated placement."""
         for machine in self.group.running():
-            self.group.reconcile(machine, self.dice.choice(self.placements[-2:]))
+            self.group.reconcile(machine, self.generator.choice(self.placements[-2:]))
             self.group.drain(machine)
 
     def place(self) -> None:
         """Choose a new placement."""
-        voters = self.dice.sample(self.identities, self.dice.randint(1, len(self.identities)))
+        voters = self.generator.sample(
+            self.identities, self.generator.randint(1, len(self.identities))
+        )
         seats = [
             Seat(identity=identity, voter=identity in voters)
             for identity in self.identities
-            if identity in voters or self.dice.random() < 0.2
+            if identity in voters or self.generator.random() < 0.2
         ]
         self.placements.append(Placement(version=len(self.placements), seats=seats))
 
@@ -203,7 +207,7 @@ class Run:
         """Complete or abort each snapshot transfer."""
         for leader in self.group.leading():
             for target in list(leader.sending):
-                self._send_snapshot(leader, target, arrives=self.dice.random() < 0.7)
+                self._send_snapshot(leader, target, arrives=self.generator.random() < 0.7)
 
     def _send_snapshot(self, leader: Machine, target: int, *, arrives: bool) -> None:
         assert leader.core is not None
@@ -221,12 +225,12 @@ class Run:
         """Finish a snapshot flush, preferably on a machine that has since become leader."""
         flushing = [one for one in self.group.running() if one.snapshot is not None]
         leading = [one for one in flushing if one.core and one.core.role is Role.LEADER]
-        if leading or (flushing and self.dice.random() < 0.3):
-            self.group.install(self.dice.choice(leading or flushing))
+        if leading or (flushing and self.generator.random() < 0.3):
+            self.group.install(self.generator.choice(leading or flushing))
 
     def compact(self) -> None:
-        machine = self.some()
-        if machine is not None and machine.identity not in self.hoarders:
+        machine = self.random_machine()
+        if machine is not None and machine.identity not in self.late_compactors:
             self._compact(machine)
 
     def _compact(self, machine: Machine) -> None:
@@ -234,32 +238,32 @@ class Run:
         assert core is not None
         first = core.log.first_index
         if not (machine.writes or core.rebuilding) and machine.applied >= first:
-            self.group.compact(machine, self.dice.randint(first, machine.applied))
+            self.group.compact(machine, self.generator.randint(first, machine.applied))
 
     def crash(self) -> None:
-        if machine := self.some():
-            kept = self.dice.randint(0, len(machine.writes))
+        if machine := self.random_machine():
+            kept = self.generator.randint(0, len(machine.writes))
             self.group.log_line(f"{machine} crashes, {len(machine.writes) - kept} writes lost")
             machine.crash(kept)
 
     def restart(self) -> None:
         down = [machine for machine in self.group.machines.values() if not machine.is_up]
         if down:
-            self.group.start(self.dice.choice(down))
+            self.group.start(self.generator.choice(down))
 
     def isolate(self) -> None:
         """Isolate one machine, often a leader, in one or both directions."""
         leading = [machine.identity for machine in self.group.leading()]
-        self._split({self.dice.choice(leading * 2 + self.identities)})
+        self._split({self.generator.choice(leading * 2 + self.identities)})
 
     def partition(self) -> None:
-        size = self.dice.randrange(1, len(self.identities))
-        self._split(set(self.dice.sample(self.identities, size)))
+        size = self.generator.randrange(1, len(self.identities))
+        self._split(set(self.generator.sample(self.identities, size)))
 
     def leave_behind(self) -> None:
         """Isolate two machines in turn while the rest progress, then reconnect both together."""
         self.heal()
-        for left in self.dice.sample(self.identities, min(2, len(self.identities))):
+        for left in self.generator.sample(self.identities, min(2, len(self.identities))):
             self.group.log_line(f"{left} is left behind")
             links = {(left, other) for other in self.identities}
             self.group.blocked |= links | {link[::-1] for link in links}
@@ -270,7 +274,7 @@ class Run:
         others = set(self.identities) - side
         out = {(one, other) for one in side for other in others}
         back = {(other, one) for one, other in out}
-        self.group.blocked = self.dice.choice((out, back, out | back, out | back))
+        self.group.blocked = self.generator.choice((out, back, out | back, out | back))
         self.group.log_line(f"{sorted(side)} are cut off")
 
     def heal(self) -> None:
@@ -278,11 +282,11 @@ class Run:
 
     def hint(self) -> None:
         """Report lost or restored connections to a core."""
-        if machine := self.some():
+        if machine := self.random_machine():
             assert machine.core is not None
             for other in machine.core.configuration.replicas():
-                if other != machine.replica and self.dice.random() < 0.5:
-                    is_lost = self.dice.random() < 0.5
+                if other != machine.replica and self.generator.random() < 0.5:
+                    is_lost = self.generator.random() < 0.5
                     core = machine.core
                     (core.connection_lost if is_lost else core.connection_restored)(other)
                     self.group.drain(machine)
@@ -290,7 +294,9 @@ class Run:
     def transfer(self) -> None:
         for machine in self.group.leading():
             assert machine.core is not None
-            machine.core.transfer(self.dice.choice(list(machine.core.configuration.replicas())))
+            machine.core.transfer(
+                self.generator.choice(list(machine.core.configuration.replicas()))
+            )
             self.group.drain(machine)
 
     def step_down(self) -> None:
@@ -301,21 +307,21 @@ class Run:
 
     def lose_state(self) -> None:
         """Discard a replica's state, if the other replicas with states are a quorum."""
-        machine = self.some()
+        machine = self.random_machine()
         if machine is None or machine.core is None or machine.core.rebuilding:
             return
         others = [one for one in self.group.machines.values() if one is not machine]
-        if self.suffices([one for one in others if one.has_state]):
+        if self.is_quorum([one for one in others if one.has_state]):
             self.group.lose_state(machine)
 
     def fill_disk(self) -> None:
-        if machine := self.some():
+        if machine := self.random_machine():
             assert machine.core is not None
             machine.core.disk_full = not machine.core.disk_full
 
     # --- Liveness ---
 
-    def suffices(self, machines: Sequence[Machine]) -> bool:
+    def is_quorum(self, machines: Sequence[Machine]) -> bool:
         """Return whether `machines` are a quorum of every configuration that may be in effect."""
         replicas = {machine.replica for machine in machines}
         return all(can_serve(one, replicas) for one in self._configurations())
@@ -363,12 +369,12 @@ class Run:
             if not machine.is_up:
                 self.group.start(machine)
         core = [machine for machine in self.group.machines.values() if machine.replica]
-        for machine in self.dice.sample(core, len(core)):
+        for machine in self.generator.sample(core, len(core)):
             rest = [other for other in core if other is not machine]
-            if self.suffices(rest) and self._can_recover(rest):
+            if self.is_quorum(rest) and self._can_recover(rest):
                 core = rest
         for machine in self.group.running():
-            if machine not in core and self.dice.random() < 0.5:
+            if machine not in core and self.generator.random() < 0.5:
                 machine.crash(len(machine.writes))
         self.group.log_line(f"the minimal quorum is {core}")
         missing = "nothing happened"
@@ -432,8 +438,8 @@ class Run:
                     return f"{machine} has not caught up"
         return ""
 
-    def _round(self, fed: Sequence[Machine]) -> None:
-        """Tick all machines and deliver all messages, but snapshots only to `fed`."""
+    def _round(self, snapshot_targets: Sequence[Machine]) -> None:
+        """Tick all machines and deliver all messages, but snapshots only to `snapshot_targets`."""
         for machine in self.group.running():
             for other in list(machine.heard_from) + list(machine.members()):
                 assert machine.core is not None
@@ -442,7 +448,7 @@ class Run:
             self.group.request_snapshot(machine)
             self._checkpoint(machine)
         self._settle()
-        replicas = {machine.replica for machine in fed}
+        replicas = {machine.replica for machine in snapshot_targets}
         for leader in self.group.leading():
             for target in [one for one in leader.sending if one in replicas]:
                 self._free_disk_of(target)  # a full disk cannot store a snapshot

@@ -173,7 +173,7 @@ class DiskFaults:
             return
         node = self._generator.choice(running)
         assert node.manager is not None
-        node.engine.remember()
+        node.engine.save_fallback_state()
         if not node.is_corrupt:
             self._seed += 1
             self._backups[node.number] = Backup(
@@ -185,15 +185,15 @@ class DiskFaults:
 
     def _restore(self) -> None:
         """Restore an old disk in place of the current one, or on an additional machine."""
-        beside = self._schedule.chance(0.4)
+        as_extra_machine = self._schedule.chance(0.4)
         candidates = [node for node in self._cluster.members if self._peers_know_newer_state(node)]
-        if not beside:
+        if not as_extra_machine:
             candidates = [node for node in self._damageable() if node in candidates]
         if not candidates:
             return
         node = self._generator.choice(candidates)
         backup = self._backups.pop(node.number)
-        if beside:
+        if as_extra_machine:
             self._note(node, "second process on an old copy of a disk")
         else:
             self._note(node, "old disk in place of the present one")
@@ -204,7 +204,7 @@ class DiskFaults:
         copy.start()
         for peer in self._cluster.members:
             if copy.alive and peer is not node:
-                self._cluster.peer_links.introduce(copy, peer)
+                self._cluster.peer_links.send_hello(copy, peer)
         if copy.alive:
             # All members rejected the copy, but it still waits for former members. Stop it, because
             # a restarted peer could not detect it, and no guarantee covers that case.

@@ -89,8 +89,8 @@ class LinkFaults:
     def _ring(self, nodes: list[int]) -> str:
         """Connect each machine only to its two neighbors."""
         self._generator.shuffle(nodes)
-        for place, node in enumerate(nodes):
-            neighbours = (nodes[place - 1], node, nodes[(place + 1) % len(nodes)])
+        for position, node in enumerate(nodes):
+            neighbours = (nodes[position - 1], node, nodes[(position + 1) % len(nodes)])
             self._network.split([node], [other for other in nodes if other not in neighbours])
         return f"ring {nodes}"
 
@@ -100,12 +100,14 @@ class LinkFaults:
         clients = self._clients()
         readers = [client.endpoint for client in self._cluster.clients if client.reads == 1.0]
         # Readers stay with the old leader while writers find the new one, exposing stale reads.
-        stay = readers if self._schedule.chance(0.7) else clients
-        faithful = sorted(self._generator.sample(stay, self._generator.randrange(1, len(stay) + 1)))
-        others = [n for n in (*self._nodes(), *clients) if n not in (victim, *faithful)]
-        self._network.split([victim, *faithful], others)
+        candidates = readers if self._schedule.chance(0.7) else clients
+        staying_clients = sorted(
+            self._generator.sample(candidates, self._generator.randrange(1, len(candidates) + 1))
+        )
+        others = [n for n in (*self._nodes(), *clients) if n not in (victim, *staying_clients)]
+        self._network.split([victim, *staying_clients], others)
         self._cluster.count("leader isolated")
-        self._cluster.trace.note("network", f"isolate {victim} with {faithful}")
+        self._cluster.trace.note("network", f"isolate {victim} with {staying_clients}")
         self._cluster.links_changed()
         config = self._options.config
         election = config.election_ticks_max * config.tick_ms * MILLISECOND
@@ -140,9 +142,11 @@ class LinkFaults:
                 if other != node
                 for link in ((node, other), (other, node))
             ]
-            self._schedule.later(self._options.clog_mean // 4 + 1, partial(self._swing, links))
+            self._schedule.later(
+                self._options.clog_mean // 4 + 1, partial(self._clog_temporarily, links)
+            )
 
-    def _swing(self, links: list[Link]) -> None:
+    def _clog_temporarily(self, links: list[Link]) -> None:
         self._close(links)
         self._schedule.later(self._options.clog_mean, lambda: self._open(links))
 

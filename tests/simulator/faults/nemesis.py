@@ -46,7 +46,7 @@ class Nemesis:
         self.operator = Operator(cluster, self._schedule)
         self._repairing = False
         self._core: list[Node] = []
-        self._answering: list[Node] = []
+        self._redirecting: list[Node] = []
         """Nodes outside the repaired quorum that can still redirect a client to it."""
         cluster.on_end = self._ended
         cluster.on_members = self._members_changed
@@ -99,8 +99,8 @@ class Nemesis:
         for node in core:
             self._repair_node(node)
         outside = [node for node in cluster.machines if node not in core]
-        stuck = [node for node in outside if self._leave_out(node, inside) == "stuck"]
-        self._answering = [node for node in stuck if self._knows_the_core(node)]
+        stuck = [node for node in outside if self._apply_lasting_fault(node, inside) == "stuck"]
+        self._redirecting = [node for node in stuck if self._can_redirect(node)]
         self._point_addresses()
         cluster.links_changed()
         return core
@@ -114,11 +114,11 @@ class Nemesis:
         core = self._generator.sample(alive, len(alive))
         for node in sorted(core, key=lambda node: not node.is_corrupt):
             without = [other for other in core if other is not node]
-            if self._cluster.suffices(without):
+            if self._cluster.is_quorum(without):
                 core = without
         return core
 
-    def _leave_out(self, node: Node, inside: Sequence[int]) -> str:
+    def _apply_lasting_fault(self, node: Node, inside: Sequence[int]) -> str:
         """Apply a lasting fault to a node outside the repaired quorum, and return the fault's name.
 
         In each direction, the node is connected to all of the quorum or to none of it. Raft
@@ -126,11 +126,11 @@ class Nemesis:
         nodes cannot reach it.
         """
         network = self._cluster.network
-        fate = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
-        self._cluster.count(f"outside the quorum: {fate}")
-        self._cluster.trace.note(node.name, f"outside the quorum: {fate}")
+        fault = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
+        self._cluster.count(f"outside the quorum: {fault}")
+        self._cluster.trace.note(node.name, f"outside the quorum: {fault}")
         network.restore_among([node.number, *inside])
-        match fate:
+        match fault:
             case "dead" if node.alive:
                 node.crash(power_loss=False)
             case "paused" if node.alive and not node.paused:
@@ -147,9 +147,9 @@ class Nemesis:
                     network.cut(node.number, endpoint)
             case _:
                 network.split([node.number], inside)
-        return fate
+        return fault
 
-    def _knows_the_core(self, node: Node) -> bool:
+    def _can_redirect(self, node: Node) -> bool:
         """Return whether `node` can redirect a client to the repaired quorum.
 
         A paused node cannot, nor can one that has not joined yet, for example due to a stuck disk.
@@ -165,10 +165,11 @@ class Nemesis:
     def _point_addresses(self) -> None:
         """Route every address to a responsive member, because a client may know only one."""
         members = self._cluster.members
-        able = members if self._repairing else [*self._core, *self._answering]
+        responsive = members if self._repairing else [*self._core, *self._redirecting]
         others = members if self._repairing else self._core
         self._cluster.point_addresses_at(
-            [node for node in able if node in members], [node for node in others if node in members]
+            [node for node in responsive if node in members],
+            [node for node in others if node in members],
         )
 
     def repair(self) -> None:
@@ -255,12 +256,12 @@ class Nemesis:
             return
         if self._options.graceful == 1 and not self._cluster.is_healthy:
             return
-        life = node.life
+        incarnation = node.incarnation
         self._cluster.count("graceful stop")
         node.stop()
 
         def exit_process() -> None:
-            if node.life == life:
+            if node.incarnation == incarnation:
                 self._kill(node, power_loss=False)
 
         self._cluster.scheduler.after(STOP_GRACE, exit_process)
@@ -270,12 +271,12 @@ class Nemesis:
         if not running:
             return
         node = self._victim(running)
-        life = node.life
+        incarnation = node.incarnation
         self._cluster.count("pause")
         node.pause()
 
         def resume() -> None:
-            if node.life == life and node.paused:
+            if node.incarnation == incarnation and node.paused:
                 node.resume()
 
         self._schedule.later(self._options.pause_mean, resume)

@@ -36,7 +36,7 @@ from tests.simulator.world.node import PORT, Node
 from tests.simulator.world.scheduler import MILLISECOND
 
 RETRY_INTERVAL = 150 * MILLISECOND
-PATIENCE = 20
+ATTEMPTS_MAX = 20
 """The number of attempts before a task is abandoned, unless it replaces a lost member."""
 
 CONNECTION = 1 << 30
@@ -47,12 +47,12 @@ VOTERS_MIN, VOTERS_MAX = 3, 6
 
 @dataclass(slots=True)
 class Task:
-    """A command and its completion condition. A task with `must` set is never abandoned."""
+    """A command and its completion condition. A task with `is_required` set is never abandoned."""
 
     name: str
     submission: Submission
     is_done: Callable[[Roster], bool]
-    must: bool = False
+    is_required: bool = False
     attempts: int = 0
 
 
@@ -66,7 +66,7 @@ class Operator:
         self._tasks: list[Task] = []
         self._machines = len(cluster.nodes)
         self._last_id = 0
-        self._resting = False
+        self._paused = False
 
     def start(self) -> None:
         """Schedule membership changes if the options enable them."""
@@ -77,11 +77,11 @@ class Operator:
 
     def pause(self) -> None:
         """Send no commands until ``finish`` is called."""
-        self._resting = True
+        self._paused = True
 
     def finish(self) -> None:
         """Resume the pending tasks and replace lost members."""
-        self._resting = False
+        self._paused = False
 
     def missing(self) -> str:
         """Describe the unfinished work, or return an empty string if there is none."""
@@ -108,10 +108,10 @@ class Operator:
 
     def _work(self) -> None:
         roster = self._cluster.roster()
-        if roster is not None and not self._resting:
+        if roster is not None and not self._paused:
             self._replace_lost(roster)
             for task in list(self._tasks):
-                if task.is_done(roster) or (task.attempts >= PATIENCE and not task.must):
+                if task.is_done(roster) or (task.attempts >= ATTEMPTS_MAX and not task.is_required):
                     self._tasks.remove(task)
                 else:
                     task.attempts += 1
@@ -137,14 +137,16 @@ class Operator:
 
     def _replace_lost(self, roster: Roster) -> None:
         for info in self._lost(roster):
-            if not any(task.must and task.name == f"replace {info.name}" for task in self._tasks):
-                self._replace(info, info.name, must=True)
+            if not any(
+                task.is_required and task.name == f"replace {info.name}" for task in self._tasks
+            ):
+                self._replace(info, info.name, is_required=True)
 
     # --- Tasks ---
 
     def _begin_task(self) -> None:
         roster = self._cluster.roster()
-        if roster is None or self._tasks or self._resting:
+        if roster is None or self._tasks or self._paused:
             return
         staying = self._staying(roster)
         voters = [info for info in staying if not info.learner and not info.draining]
@@ -199,7 +201,7 @@ class Operator:
     def _add(self, *, learner: bool) -> None:
         node = self._newcomer(self._new_name())
         if not learner:
-            self._cluster.coming.add(node.identity)
+            self._cluster.promoting.add(node.identity)
         command = AddMember(name=node.name, address=node.address, learner=learner)
         self._add_task(
             Task(
@@ -246,7 +248,7 @@ class Operator:
         action = "fill" if undo else "drain"
         self._add_task(Task(f"{action} {info.name}", Submission(drain_member=command), is_done))
 
-    def _replace(self, info: MemberInfo, new_name: str, *, must: bool = False) -> None:
+    def _replace(self, info: MemberInfo, new_name: str, *, is_required: bool = False) -> None:
         node = self._newcomer(new_name)
         identity = info.identity
         command = ReplaceMember(name=info.name, new_name=new_name, address=node.address)
@@ -260,7 +262,7 @@ class Operator:
             return node.identity in roster.members or new_name not in roster.expected
 
         name = f"replace {info.name}"
-        self._add_task(Task(name, Submission(replace_member=command), is_done, must))
+        self._add_task(Task(name, Submission(replace_member=command), is_done, is_required))
 
 
 def _leads_catalog(node: Node) -> bool:

@@ -33,7 +33,7 @@ class Overthrow:
         leader = self._new_leader()
         if leader and self._generator.random() < options.overthrow:
             wait = 1 + int(self._generator.expovariate(1 / options.overthrow_mean))
-            self._cluster.scheduler.after(wait, lambda: self._strike(leader))
+            self._cluster.scheduler.after(wait, lambda: self._isolate(leader))
         self._cluster.scheduler.after(POLL_INTERVAL, self.start)
 
     def _new_leader(self) -> int:
@@ -49,7 +49,7 @@ class Overthrow:
                     return node.number
         return 0
 
-    def _strike(self, leader: int) -> None:
+    def _isolate(self, leader: int) -> None:
         """Reconnect the previous victim and isolate `leader`."""
         if self.over:
             return

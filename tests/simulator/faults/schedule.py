@@ -39,12 +39,12 @@ class FaultSchedule:
         if not mean:
             return
 
-        def strike() -> None:
+        def fire() -> None:
             if not self.over:
                 fault()
-                self._scheduler.after(self.wait(mean), strike)
+                self._scheduler.after(self.wait(mean), fire)
 
-        self._scheduler.after(self.wait(mean), strike)
+        self._scheduler.after(self.wait(mean), fire)
 
     def later(self, mean: int, action: Action) -> None:
         """Run `action` after a random delay around `mean`, unless stopped before then."""

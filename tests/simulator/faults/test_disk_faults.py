@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.simulator.world.damage import flip_log, places_below_claim
+from tests.simulator.world.damage import durable_prefixes, flip_log
 from tests.simulator.world.disk import Killed, SimulatedDisk, SimulatedFile
 from tests.unit.server.storage.wal_setup import log_of_one_group
 
@@ -24,11 +24,11 @@ def disk_with_a_file(seed: int = 1) -> tuple[SimulatedDisk, SimulatedFile]:
 
 
 def interrupt(disk: SimulatedDisk, operation: str, outcome: Exception) -> None:
-    def strike(name: str) -> None:
+    def raise_on_operation(name: str) -> None:
         if name == operation:
             raise outcome
 
-    disk.interrupt = strike
+    disk.interrupt = raise_on_operation
 
 
 def test_interrupted_write_leaves_a_prefix() -> None:
@@ -80,9 +80,9 @@ def test_disk_copy_contains_only_durable_data() -> None:
     disk, file = disk_with_a_file()
     file.write(0, b"new")
     disk.create("b", 1)
-    twin = disk.copy(Random(2))
-    assert twin.names() == ["a"]
-    assert twin.open("a").read(0, 3) == b"old"
+    clone = disk.copy(Random(2))
+    assert clone.names() == ["a"]
+    assert clone.open("a").read(0, 3) == b"old"
 
 
 def test_disk_is_corrupt_until_flipped_file_is_removed() -> None:
@@ -99,7 +99,7 @@ def test_bits_of_a_log_flip_below_its_claim_only() -> None:
     log = log_of_one_group(disk)
     log.claim()
     log.sync()
-    ((name, used),) = places_below_claim(disk)
+    ((name, used),) = durable_prefixes(disk)
     assert used <= log.durable_end.offset
     assert flip_log(disk, Random(1)).startswith(name)
     assert disk.damaged

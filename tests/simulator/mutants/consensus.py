@@ -70,22 +70,22 @@ def compare_logs_by_length(patch: pytest.MonkeyPatch) -> None:
 
 def reuse_old_votes(patch: pytest.MonkeyPatch) -> None:
     """Votes from a failed election are counted again in the next term."""
-    stand, count = ConsensusCore.start_election, Candidate.count
+    original_start, count = ConsensusCore.start_election, Candidate.count
     votes: WeakKeyDictionary[ConsensusCore, set[ReplicaId]] = WeakKeyDictionary()
 
     def start_election(self: ConsensusCore, *, transfer: bool, connection_lost: bool) -> None:
-        stand(self, transfer=transfer, connection_lost=connection_lost)
+        original_start(self, transfer=transfer, connection_lost=connection_lost)
         assert isinstance(self.state, Candidate)
         for replica in votes.get(self, ()):
             self.state.tally.record(replica, True)
 
-    def count_for_ever(self: Candidate, replica: ReplicaId, granted: bool) -> None:
+    def count_with_old_votes(self: Candidate, replica: ReplicaId, granted: bool) -> None:
         if granted and not self.is_pre_vote:
             votes.setdefault(self.core, set()).add(replica)
         count(self, replica, granted)
 
     patch.setattr(ConsensusCore, "start_election", start_election)
-    patch.setattr(Candidate, "count", count_for_ever)
+    patch.setattr(Candidate, "count", count_with_old_votes)
 
 
 def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
@@ -261,7 +261,7 @@ def count_sent_as_acknowledged(patch: pytest.MonkeyPatch) -> None:
 
 def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
     """A heartbeat commits a follower's entries beyond its match index."""
-    send, answer = Leader._send_heartbeat, Follower.handle_heartbeat
+    send, original_handle = Leader._send_heartbeat, Follower.handle_heartbeat
 
     def send_heartbeat(self: Leader, replica: ReplicaId, progress: Progress) -> None:
         send(self, replica, progress)
@@ -271,7 +271,7 @@ def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
 
     def handle_heartbeat(self: Follower, source: ReplicaId, request: HeartbeatRequest) -> None:
         commit = min(request.commit, self.core.log.last_index)
-        answer(self, source, replace(request, commit=commit))
+        original_handle(self, source, replace(request, commit=commit))
 
     patch.setattr(Leader, "_send_heartbeat", send_heartbeat)
     patch.setattr(Follower, "handle_heartbeat", handle_heartbeat)
@@ -316,11 +316,11 @@ class RecycledRounds(ReadRounds):
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
         """Start a round and count old acknowledgements of its number."""
-        begun = super().start(commit, leader)
+        started = super().start(commit, leader)
         for replica, counter in self.answered.items():
-            if counter >= begun.counter:
-                super().acknowledge(replica, begun)
-        return begun
+            if counter >= started.counter:
+                super().acknowledge(replica, started)
+        return started
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
         """Remember the acknowledged number permanently."""

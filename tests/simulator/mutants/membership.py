@@ -26,8 +26,8 @@ def skip_joint_consensus(patch: pytest.MonkeyPatch) -> None:
         wanted = step.configuration
         if wanted is None or not wanted.is_joint:
             return step
-        stay = {*wanted.voters, *wanted.learners}
-        members = tuple(member for member in wanted.members if member.replica in stay)
+        remaining = {*wanted.voters, *wanted.learners}
+        members = tuple(member for member in wanted.members if member.replica in remaining)
         return Step(replace(wanted, outgoing=(), members=members))
 
     patch.setattr(membership, "next_step", next_step_without_joint)
@@ -67,10 +67,10 @@ def reuse_replica_ids(patch: pytest.MonkeyPatch) -> None:
 def wait_for_declined_replica(patch: pytest.MonkeyPatch) -> None:
     """A leader waits for a replica that its node has permanently declined to host."""
 
-    def next_step_with_the_gone(*arguments: Any, gone: Any, **options: Any) -> Step:
+    def next_step_ignoring_declined(*arguments: Any, gone: Any, **options: Any) -> Step:
         return next_step(*arguments, **options)
 
-    patch.setattr(membership, "next_step", next_step_with_the_gone)
+    patch.setattr(membership, "next_step", next_step_ignoring_declined)
 
 
 def rely_on_rebuilding_voters(patch: pytest.MonkeyPatch) -> None:

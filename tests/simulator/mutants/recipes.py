@@ -14,7 +14,7 @@ from kvorum._recipes.contender import Contender
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.wait_queue import WaitQueue
 
-A_DAY = 86_400.0
+DAY_SECONDS = 86_400.0
 
 
 def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
@@ -32,9 +32,9 @@ def release_reentrant_lock_early(patch: pytest.MonkeyPatch) -> None:
 def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:
     """A waiter takes the lock when its predecessor leaves, even if that one was only waiting."""
 
-    async def advance(self: WaitQueue, place: Contender, ahead: list[bytes]) -> None:
+    async def advance(self: WaitQueue, contender: Contender, ahead: list[bytes]) -> None:
         if len(ahead) >= self._capacity:
-            await self._until_left(ahead, place.token, place)
+            await self._until_left(ahead, contender.token, contender)
 
     patch.setattr(WaitQueue, "_advance", advance)
 
@@ -48,7 +48,7 @@ def hold_expired_lock(patch: pytest.MonkeyPatch) -> None:
     """A client considers a lock held until the cluster reports it lost, ignoring the TTL."""
 
     def renewed(self: KeptAliveLease, since: float) -> None:
-        self.expires_at = since + A_DAY
+        self.expires_at = since + DAY_SECONDS
         self.renew_at = since + self.ttl / RENEWALS_PER_TTL
 
     patch.setattr(KeptAliveLease, "renewed", renewed)

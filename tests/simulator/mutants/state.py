@@ -151,20 +151,20 @@ def drop_the_sessions_at_restart(patch: pytest.MonkeyPatch) -> None:
 
 def apply_late_duplicates(patch: pytest.MonkeyPatch) -> None:
     """A duplicate that arrives after the client acknowledged the result is applied again."""
-    judge, keep = SessionTable.check_sequence, Session.keep
+    check_sequence, keep = SessionTable.check_sequence, Session.keep
 
     def check_leniently(
         self: SessionTable, session: Session, sequence: int, acknowledged_below: int
     ) -> bytes | None:
-        response = judge(self, session, sequence, acknowledged_below)
+        response = check_sequence(self, session, sequence, acknowledged_below)
         return None if response is STALE else response
 
-    def keep_the_awaited(self: Session, sequence: int, result: bytes) -> None:
+    def keep_unacknowledged(self: Session, sequence: int, result: bytes) -> None:
         if sequence >= self.acknowledged_below:
             keep(self, sequence, result)
 
     patch.setattr(SessionTable, "check_sequence", check_leniently)
-    patch.setattr(Session, "keep", keep_the_awaited)
+    patch.setattr(Session, "keep", keep_unacknowledged)
 
 
 def ignore_request_ids(patch: pytest.MonkeyPatch) -> None:

@@ -29,8 +29,8 @@ CONTROL_SEEDS = (1,)
 BROKEN = [pytest.param(each, id=each.name) for each in MUTANTS]
 
 CONTROL_RUNS = [
-    pytest.param(place, id=" ".join(place).strip())
-    for place in sorted(
+    pytest.param(control, id=" ".join(control).strip())
+    for control in sorted(
         {(each.__name__, "") for each in PROFILES}
         | {(each.profile.__name__, each.scenario) for each in MUTANTS if each.scenario}
     )
@@ -94,10 +94,10 @@ def test_cli_with_mutant_prints_timeline(capsys: pytest.CaptureFixture[str]) -> 
     """The patch must also be undone after the run."""
     name = "leader_counts_itself_before_sync"
     assert main(["--mutant", name, "--seed", "1", "--trace"]) == 1
-    story = capsys.readouterr().out
-    assert "before they are durable" in story
-    assert "peer connected peer=n2" in story
-    assert f"replay: python -m tests.simulator --mutant {name} --seed 1 --trace" in story
+    output = capsys.readouterr().out
+    assert "before they are durable" in output
+    assert "peer connected peer=n2" in output
+    assert f"replay: python -m tests.simulator --mutant {name} --seed 1 --trace" in output
     assert main(["--profile", "power_losses", "--seed", "1"]) == 0
 
 

@@ -42,7 +42,7 @@ class Banking:
                 balance = 0 if item is None else int(item.value)
                 tracked.transaction.put(account, str(balance + amount))
 
-        await self._tracker.make(kv, process, move, insist=self._generator.random() < 0.5)
+        await self._tracker.make(kv, process, move, retry=self._generator.random() < 0.5)
 
     async def _audit(self, kv: AsyncClient, process: Process) -> None:
         """Read all accounts with gets or with a scan, and check their sum."""

@@ -11,7 +11,7 @@ from tests.simulator.scenarios.run import ScenarioRun
 from tests.simulator.scenarios.transaction_tracker import TrackedTransaction, TransactionTracker
 
 PREFIX = "place/"
-PLACES = 3
+CAPACITY = 3
 GUESTS = "abcdefghijkl"
 
 
@@ -33,15 +33,15 @@ class Booking:
             taken[:] = [item.key.decode() async for item in transaction.scan(prefix=PREFIX)]
             if is_read_only:
                 return
-            if len(taken) < PLACES:
+            if len(taken) < CAPACITY:
                 transaction.put(f"{PREFIX}{guest}", process.name)
             else:
                 transaction.delete(self._generator.choice(taken))
 
-        await self._tracker.make(kv, process, book, insist=self._generator.random() < 0.5)
-        check_capacity(taken, PLACES)
+        await self._tracker.make(kv, process, book, retry=self._generator.random() < 0.5)
+        check_capacity(taken, CAPACITY)
 
     async def check(self, kv: AsyncClient) -> None:
         """Check that the places are not overbooked."""
         await self._tracker.settle(kv)
-        check_capacity([item.key.decode() async for item in kv.scan(prefix=PREFIX)], PLACES)
+        check_capacity([item.key.decode() async for item in kv.scan(prefix=PREFIX)], CAPACITY)

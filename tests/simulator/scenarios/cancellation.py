@@ -3,7 +3,7 @@
 A timeout, a closed connection or Ctrl-C can cancel asyncio code at any await.
 :func:`cancel_everywhere` runs an attempt repeatedly, cancels it one await later each time until it
 completes, and runs a check after each attempt. Each await is cancelled in three ways
-(:class:`Moment`); the second loses a result and the third interrupts cleanup.
+(:class:`CancelPoint`); the second loses a result and the third interrupts cleanup.
 
 It needs only a running event loop. In virtual time (``run_processes`` in ``process_cluster.py``), a
 thousand attempts take seconds.
@@ -19,7 +19,7 @@ from typing import Any
 from tests.simulator.checks.checkers import require
 
 
-class Moment(enum.Enum):
+class CancelPoint(enum.Enum):
     """The point during an await at which the task is cancelled."""
 
     WAITING = "as soon as it waits"
@@ -27,10 +27,10 @@ class Moment(enum.Enum):
     TWICE = "as soon as it waits, and again while it cleans up"
 
 
-class Cut:
+class Canceller:
     """Counts the awaits of the running task and cancels it at await number `at`."""
 
-    def __init__(self, at: int, moment: Moment) -> None:
+    def __init__(self, at: int, moment: CancelPoint) -> None:
         self.at = at
         self.moment = moment
         self.awaits = 0
@@ -40,15 +40,15 @@ class Cut:
         """Whether the coroutine has reached await number `at`."""
         return self.awaits >= self.at
 
-    def meet(self, awaited: asyncio.Future[Any] | None) -> None:
+    def on_await(self, awaited: asyncio.Future[Any] | None) -> None:
         """Handle an await. `awaited` is None if the task only yields to the loop."""
         self.awaits += 1
-        last = self.at + (self.moment is Moment.TWICE)
+        last = self.at + (self.moment is CancelPoint.TWICE)
         if not self.at <= self.awaits <= last:
             return
         task = asyncio.current_task()
         assert task is not None
-        if self.moment is Moment.READY and awaited is not None:
+        if self.moment is CancelPoint.READY and awaited is not None:
             # This callback runs before the task's own wakeup callback.
             awaited.add_done_callback(lambda _: task.cancel())
         else:
@@ -59,21 +59,23 @@ class Cut:
 
 
 @types.coroutine
-def interrupted(coroutine: Coroutine[Any, Any, Any], cut: Cut) -> Generator[Any, Any, Any]:
-    """Run `coroutine` like ``await``, and report each of its awaits to `cut`."""
-    go_on = partial(coroutine.send, None)
+def interrupted(
+    coroutine: Coroutine[Any, Any, Any], canceller: Canceller
+) -> Generator[Any, Any, Any]:
+    """Run `coroutine` like ``await``, and report each of its awaits to `canceller`."""
+    resume = partial(coroutine.send, None)
     while True:
         try:
-            awaited = go_on()
+            awaited = resume()
         except StopIteration as end:
             return end.value
-        cut.meet(awaited)
+        canceller.on_await(awaited)
         try:
             yield awaited
         except BaseException as error:  # noqa: BLE001 - forwarded to the coroutine
-            go_on = partial(coroutine.throw, error)
+            resume = partial(coroutine.throw, error)
         else:
-            go_on = partial(coroutine.send, None)
+            resume = partial(coroutine.send, None)
 
 
 async def cancel_everywhere(
@@ -85,31 +87,31 @@ async def cancel_everywhere(
     wrong. Raise Violation if a cancelled attempt does not end with CancelledError.
     """
     attempts = 0
-    for moment in Moment:
+    for moment in CancelPoint:
         reached = True
         at = 0
         while reached:
             at += 1
-            cut = Cut(at, moment)
-            await _attempt(attempt(), cut)
+            canceller = Canceller(at, moment)
+            await _attempt(attempt(), canceller)
             try:
                 await check()
             except Exception as error:
-                error.add_note(f"after an attempt that was {cut}")
+                error.add_note(f"after an attempt that was {canceller}")
                 raise
-            reached = cut.reached
+            reached = canceller.reached
             attempts += 1
     return attempts
 
 
-async def _attempt(coroutine: Coroutine[Any, Any, Any], cut: Cut) -> None:
+async def _attempt(coroutine: Coroutine[Any, Any, Any], canceller: Canceller) -> None:
     async def run() -> None:
-        await interrupted(coroutine, cut)
+        await interrupted(coroutine, canceller)
 
-    task = asyncio.create_task(run(), name=str(cut))
+    task = asyncio.create_task(run(), name=str(canceller))
     await asyncio.wait((task,))
-    if not cut.reached:
+    if not canceller.reached:
         task.result()
         return
     outcome = "was cancelled" if task.cancelled() else repr(task.exception() or "a result")
-    require(task.cancelled(), f"an attempt that was {cut} ended with {outcome}")
+    require(task.cancelled(), f"an attempt that was {canceller} ended with {outcome}")

@@ -70,8 +70,8 @@ class Counting:
         require(sum(accounts) == 0, f"the sum of the accounts changed: {accounts}")
         for key, writer in self._written.items():
             item = await kv.get(key)
-            there = item is not None and item.value == writer.encode()
+            is_present = item is not None and item.value == writer.encode()
             require(
-                there or not writer,
+                is_present or not writer,
                 f"{key} was written by {writer} but has the unexpected value {item}",
             )

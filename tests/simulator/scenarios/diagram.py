@@ -188,7 +188,7 @@ class Recorder:
         ]
 
 
-def a_put(protocol: str) -> list[str]:
+def draw_put(protocol: str) -> list[str]:
     """Draw one put, from the leader's append to the last acknowledgement."""
     recorder = Recorder(protocol)
     scripted = recorder.scripted
@@ -202,7 +202,7 @@ def a_put(protocol: str) -> list[str]:
     return [*draw(recorder.arrows, recorder.names(scripted.leader)), "", traffic]
 
 
-def a_dead_leader(protocol: str) -> list[str]:
+def draw_dead_leader(protocol: str) -> list[str]:
     """Draw the election after a leader crashes while one follower lags.
 
     The lag is the shortest that shows the documented difference: Multi-Paxos elects the lagging
@@ -226,11 +226,11 @@ def _dead_leader(protocol: str, behind_ms: int) -> list[str]:
     scripted.run(behind_ms)
     scripted.crash(leader)
     recorder.arrows.clear()
-    scripted.run_until(lambda: _follows(scripted, leader), "next leader")
+    scripted.run_until(lambda: _has_new_leader(scripted, leader), "next leader")
     return list(draw(recorder.arrows, names))
 
 
-def a_leader_cut_off(protocol: str) -> list[str]:
+def draw_partitioned_leader(protocol: str) -> list[str]:
     """Draw the return of a partitioned leader after the others have replaced it."""
     recorder = Recorder(protocol, silence=1.0)
     scripted = recorder.scripted
@@ -241,14 +241,14 @@ def a_leader_cut_off(protocol: str) -> list[str]:
     recorder.arrows.clear()
     scripted.cluster.network.split([leader.number], others)
     scripted.cluster.links_changed()
-    scripted.run_until(lambda: _follows(scripted, leader), "next leader")
+    scripted.run_until(lambda: _has_new_leader(scripted, leader), "next leader")
     scripted.cluster.network.heal()
     scripted.cluster.links_changed()
     scripted.run_until(lambda: recorder.has_caught_up(leader), "same log everywhere")
     return list(draw(recorder.arrows, names))
 
 
-def _follows(scripted: ScriptedCluster, old: Node) -> bool:
+def _has_new_leader(scripted: ScriptedCluster, old: Node) -> bool:
     """Return whether a node other than `old` leads and has committed its own entry."""
     leader = scripted.leader if scripted.has_leader else old
     if leader is old or leader.manager is None:
@@ -258,7 +258,7 @@ def _follows(scripted: ScriptedCluster, old: Node) -> bool:
 
 
 CASES: dict[str, Callable[[str], list[str]]] = {
-    "a put": a_put,
-    "a dead leader": a_dead_leader,
-    "a leader cut off": a_leader_cut_off,
+    "a put": draw_put,
+    "a dead leader": draw_dead_leader,
+    "a leader cut off": draw_partitioned_leader,
 }

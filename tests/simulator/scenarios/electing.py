@@ -21,7 +21,7 @@ class Electing:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._throne = run.resource(NAME)
+        self._resource = run.resource(NAME)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Lead for a while, or observe the election."""
@@ -31,11 +31,11 @@ class Electing:
             await self._lead(kv, process)
 
     async def _lead(self, kv: AsyncClient, process: Process) -> None:
-        timeout = None if process.patient else self._generator.choice((None, 0.1, 3.0))
+        timeout = None if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
         election = kv.election(NAME, ttl=TTL, timeout=timeout)
         async with election.campaign(process.name) as leadership:
             token = leadership.token
-            with self._throne.hold(process, token, leadership.lost.is_set):
+            with self._resource.hold(process, token, leadership.lost.is_set):
                 for number in range(self._generator.randrange(3)):
                     value = f"{process.name} says {number}"
                     await leadership.proclaim(value)

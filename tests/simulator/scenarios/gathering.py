@@ -27,8 +27,8 @@ class Gathering:
             process.require(
                 tokens == sorted(set(tokens)), f"the members are not sorted by token: {tokens}"
             )
-            place = presence._contender
-            is_here = place is not None and place.is_held and place.token == token
+            contender = presence._contender
+            is_here = contender is not None and contender.is_held and contender.token == token
             process.require(
                 token in tokens or not is_here,
                 f"the member with token {token} is missing from {tokens}",

@@ -66,7 +66,7 @@ class GrpcCalls:
         self._acknowledged = dict.fromkeys(cluster.key_groups, 0)
         """The newest revision of each partition that a linearizable call has returned."""
         self._watches: list[GrpcWatch] = []
-        self._left: list[GrpcWatch] = []
+        self._idle_watches: list[GrpcWatch] = []
         """The watches that are not in use, which any process may resume."""
 
     def _group_of(self, key: bytes) -> GroupId:
@@ -114,15 +114,15 @@ class GrpcCalls:
                 await self._burst(user)
             await self._catch_up(watch, CATCH_UP_SECONDS)
         finally:
-            self._left.append(watch)
+            self._idle_watches.append(watch)
             _stop(following)
 
     def _take_watch(self) -> GrpcWatch:
         """Return an unused watch, or a new one that starts now or in the past."""
         generator = self._generator
-        self._left = [one for one in self._left if not one.is_compacted]
-        if self._left and generator.random() < 0.6:
-            return self._left.pop(generator.randrange(len(self._left)))
+        self._idle_watches = [one for one in self._idle_watches if not one.is_compacted]
+        if self._idle_watches and generator.random() < 0.6:
+            return self._idle_watches.pop(generator.randrange(len(self._idle_watches)))
         start, end = generator.choice(RANGES)
         wanted = WatchCreate(key=start, range_end=end, previous=generator.random() < 0.5)
         starts = {}
@@ -195,10 +195,15 @@ def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Appl
     }
     seen = []
     for one in applied:
-        ran = txns.get(one.after.revision, one.ran) if mutates(one.outcome) else one.ran
-        after, outcome = one.before.apply(ran)
-        require(after == one.after, f"entry {one.index} applied {one.ran}, but a caller saw {ran}")
-        seen.append(replace(one, session=0, sequence=0, ran=ran, outcome=outcome))
+        executed = (
+            txns.get(one.after.revision, one.executed) if mutates(one.outcome) else one.executed
+        )
+        after, outcome = one.before.apply(executed)
+        require(
+            after == one.after,
+            f"entry {one.index} applied {one.executed}, but a caller saw {executed}",
+        )
+        seen.append(replace(one, session=0, sequence=0, executed=executed, outcome=outcome))
     return seen
 
 

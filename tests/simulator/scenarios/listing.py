@@ -25,12 +25,12 @@ from tests.simulator.scenarios.transaction_tracker import TrackedTransaction, Tr
 PREFIX = "list/"
 KEYS = tuple(f"{PREFIX}{letter}" for letter in "abcdef")
 
-LENT = "lent/"
-LENT_SECONDS = (0.1, 0.5)
-RECENT_LENT_LISTS = 3
+TTL_PREFIX = "lent/"
+TTL_SECONDS = (0.1, 0.5)
+RECENT_TTL_LISTS = 3
 """The number of recent lists with a TTL that are used. Older ones have expired."""
 
-THINKS_SECONDS = 0.03
+THINK_SECONDS = 0.03
 """The mean delay between the read and the write of a lone append, which invites conflicts."""
 
 Values = tuple[int, ...]
@@ -43,17 +43,17 @@ class Listing:
         self._generator = run.generator
         self._scheduler = run.setup.scheduler
         self._tracker = TransactionTracker(run)
-        self._together: list[tuple[TrackedTransaction, list[Read | Append]]] = []
-        self._alone: dict[int, Transaction] = {}
+        self._in_transactions: list[tuple[TrackedTransaction, list[Read | Append]]] = []
+        self._standalone: dict[int, Transaction] = {}
         self._numbers = itertools.count(1)
         self._leases = run.setup.simulation.options.leases
-        self._lent: list[str] = []
+        self._ttl_lists: list[str] = []
         """The lists with a TTL that are known to have existed."""
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Run a random read, scan, append or transaction."""
         if self._leases and self._generator.random() < self._leases / 2:
-            await self._lend(kv, process.name)
+            await self._create_ttl_list(kv, process.name)
         match self._generator.randrange(10):
             case 6 | 7:
                 await self._scan(kv, process.name)
@@ -62,13 +62,13 @@ class Listing:
             case 1 | 8 | 9:
                 await self._append(kv, process.name, self._busy_list())
             case _:
-                insists = self._generator.random() < 0.5
-                await self._tracker.make(kv, process, self._change, insist=insists)
+                retries = self._generator.random() < 0.5
+                await self._tracker.make(kv, process, self._change, retry=retries)
 
     async def _change(self, tracked: TrackedTransaction) -> None:
         """Read some lists and append to some of them."""
         steps: list[Read | Append] = []
-        self._together.append((tracked, steps))
+        self._in_transactions.append((tracked, steps))
         transaction = tracked.transaction
         lists: dict[str, Values] = {}
         if self._generator.random() < 0.2:
@@ -77,8 +77,8 @@ class Listing:
                 lists[item.key.decode()] = values_of(item.value)
             steps += [Read(key, values) for key, values in lists.items()]
         keys = self._generator.sample(KEYS, self._generator.randrange(1, 4))
-        if self._lent:
-            keys.append(self._generator.choice(self._lent[-RECENT_LENT_LISTS:]))
+        if self._ttl_lists:
+            keys.append(self._generator.choice(self._ttl_lists[-RECENT_TTL_LISTS:]))
         for key in keys:
             if key not in lists or self._generator.random() < 0.2:
                 lists[key] = found(key, await transaction.get(key))
@@ -91,7 +91,7 @@ class Listing:
 
     def _busy_list(self) -> str:
         """Return a list that a recent, possibly uncommitted transaction has changed."""
-        newest = [steps for _, steps in self._together[-3:]]
+        newest = [steps for _, steps in self._in_transactions[-3:]]
         busy = [step.key for steps in newest for step in steps if isinstance(step, Append)]
         return self._generator.choice([key for key in busy if key in KEYS] or KEYS)
 
@@ -99,7 +99,7 @@ class Listing:
         begin = self._scheduler.now
         values = found(key, await kv.get(key))
         number = next(self._numbers)
-        self._alone[number] = Transaction(
+        self._standalone[number] = Transaction(
             name=f"{name} alone {number}",
             begin=begin,
             end=self._scheduler.now,
@@ -108,25 +108,25 @@ class Listing:
 
     async def _scan(self, kv: AsyncClient, name: str) -> None:
         begin = self._scheduler.now
-        found_there = {item.key.decode(): item.value async for item in kv.scan(prefix=PREFIX)}
+        scanned = {item.key.decode(): item.value async for item in kv.scan(prefix=PREFIX)}
         table = await kv._caller.table("scan", None)
         for group in table.groups:
             keys = [key for key in KEYS if table.group_of(key.encode()) == group]
             number = next(self._numbers)
-            self._alone[number] = Transaction(
+            self._standalone[number] = Transaction(
                 name=f"{name} scans {number}",
                 begin=begin,
                 end=self._scheduler.now,
-                steps=tuple(Read(key, values_of(found_there.get(key, b""))) for key in keys),
+                steps=tuple(Read(key, values_of(scanned.get(key, b""))) for key in keys),
             )
 
     async def _append(self, kv: AsyncClient, name: str, key: str) -> None:
         begin, number = self._scheduler.now, next(self._numbers)
 
         async def longer(old: bytes | None) -> str:
-            await asyncio.sleep(self._generator.expovariate(1 / THINKS_SECONDS))
+            await asyncio.sleep(self._generator.expovariate(1 / THINK_SECONDS))
             values = values_of(old or b"")
-            self._alone[number] = Transaction(
+            self._standalone[number] = Transaction(
                 name=f"{name} alone {number}",
                 begin=begin,
                 end=NEVER,
@@ -140,36 +140,36 @@ class Listing:
         except UnknownOutcome:
             raise
         except KvorumError:
-            self._alone.pop(number, None)
+            self._standalone.pop(number, None)
             raise
-        done = self._alone[number]
-        self._alone[number] = replace(done, end=self._scheduler.now, outcome="committed")
+        done = self._standalone[number]
+        self._standalone[number] = replace(done, end=self._scheduler.now, outcome="committed")
 
-    async def _lend(self, kv: AsyncClient, name: str) -> None:
+    async def _create_ttl_list(self, kv: AsyncClient, name: str) -> None:
         begin, number = self._scheduler.now, next(self._numbers)
-        key = f"{LENT}{number}"
-        self._alone[number] = put = Transaction(
+        key = f"{TTL_PREFIX}{number}"
+        self._standalone[number] = put = Transaction(
             name=f"{name} lends {number}",
             begin=begin,
             end=NEVER,
             steps=(Read(key, ()), Append(key, number)),
             outcome="unknown",
         )
-        self._alone[-number] = Transaction(
+        self._standalone[-number] = Transaction(
             name=f"the lease of {key}",
             begin=begin,
             end=NEVER,
             steps=(Read(key, (number,)), Append(key, -number)),
             outcome="unknown",
         )
-        await kv.put(key, text_of((number,)), ttl=self._generator.uniform(*LENT_SECONDS))
-        self._alone[number] = replace(put, end=self._scheduler.now, outcome="committed")
-        self._lent.append(key)
+        await kv.put(key, text_of((number,)), ttl=self._generator.uniform(*TTL_SECONDS))
+        self._standalone[number] = replace(put, end=self._scheduler.now, outcome="committed")
+        self._ttl_lists.append(key)
 
     async def check(self, kv: AsyncClient) -> None:
         """Read all lists and check the history for strict serializability."""
         await self._tracker.settle(kv)
-        for key in (*KEYS, *self._lent):
+        for key in (*KEYS, *self._ttl_lists):
             await self._read(kv, "final read", key)
         together = [
             Transaction(
@@ -179,9 +179,9 @@ class Listing:
                 steps=tuple(steps),
                 outcome=tracked.outcome,
             )
-            for number, (tracked, steps) in enumerate(self._together)
+            for number, (tracked, steps) in enumerate(self._in_transactions)
         ]
-        check_appends([*together, *self._alone.values()])
+        check_appends([*together, *self._standalone.values()])
 
 
 def found(key: str, item: Item | None) -> Values:
@@ -192,7 +192,7 @@ def found(key: str, item: Item | None) -> Values:
     """
     if item is not None:
         return values_of(item.value)
-    number = int(key.removeprefix(LENT)) if key.startswith(LENT) else 0
+    number = int(key.removeprefix(TTL_PREFIX)) if key.startswith(TTL_PREFIX) else 0
     return (number, -number) if number else ()
 
 

@@ -22,17 +22,17 @@ class Locking:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._endanger = run.endanger
+        self._maybe_inject_fault = run.maybe_inject_fault
         self._resource = run.resource(NAME)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Acquire the lock, reenter it, and keep writing after the inner release."""
-        timeout = None if process.patient else self._generator.choice((None, 0.1, 3.0))
-        ttl = TTL if process.patient else self._generator.choice(TTLS)
+        timeout = None if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
+        ttl = TTL if process.faults_stopped else self._generator.choice(TTLS)
         async with kv.lock(NAME, ttl=ttl, timeout=timeout, reentrant=True) as lock:
             with self._resource.hold(process, lock.token, lock.lost.is_set):
                 steps, step_mean = self._generator.randrange(4), 0.05
-                if self._endanger(process):
+                if self._maybe_inject_fault(process):
                     steps, step_mean = 4, ttl / 2  # work for longer than the TTL
                 async with lock:
                     await self._resource.write(lock.token)

@@ -35,7 +35,7 @@ class Meeting:
                 raise outcome
 
     async def _take_part(self, kv: AsyncClient, process: Process) -> None:
-        timeout = 10.0 if process.patient else self._generator.choice((0.5, 3.0, 10.0))
+        timeout = 10.0 if process.faults_stopped else self._generator.choice((0.5, 3.0, 10.0))
         async with kv.double_barrier(NAME, parties=PARTIES, ttl=TTL, timeout=timeout) as barrier:
             number = barrier._round
             visitor = Visitor(process, "meet", len(self._rounds), barrier.lost.is_set)

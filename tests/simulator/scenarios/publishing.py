@@ -11,7 +11,7 @@ from tests.simulator.checks.isolation import Observation, check_visibility
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.run import ScenarioRun
 from tests.simulator.scenarios.transaction_tracker import (
-    PATIENCE_SECONDS,
+    LONG_TIMEOUT_SECONDS,
     TrackedTransaction,
     TransactionTracker,
 )
@@ -51,13 +51,15 @@ class Publishing:
     async def _read(self, kv: AsyncClient, process: Process) -> None:
         for kiosk in self._generator.choices(KIOSKS, k=5):
             begin = self._scheduler.now
-            item = await kv.get(kiosk, timeout=PATIENCE_SECONDS if process.patient else None)
+            item = await kv.get(
+                kiosk, timeout=LONG_TIMEOUT_SECONDS if process.faults_stopped else None
+            )
             number = 0 if item is None else int(item.value)
             what = f"{process.name} reads {kiosk}"
             self._seen.append(Observation(number, begin, self._scheduler.now, what))
 
     async def _watch(self, kv: AsyncClient, process: Process) -> None:
-        timeout = PATIENCE_SECONDS if process.patient else None
+        timeout = LONG_TIMEOUT_SECONDS if process.faults_stopped else None
         begin = self._scheduler.now
         async with kv.watch(prefix="kiosk/", timeout=timeout) as watch:
             end = self._scheduler.now

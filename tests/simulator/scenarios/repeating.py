@@ -15,7 +15,7 @@ from tests.simulator.checks.translation import request_of
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.run import ScenarioRun
 
-ANSWER: Decoder[tuple[int, int]] = Decoder(
+RESPONSE_DECODER: Decoder[tuple[int, int]] = Decoder(
     "increment", lambda result: (result.increment.revision, result.increment.value)
 )
 KEYS = 4
@@ -46,7 +46,9 @@ class Repeating:
         submission.request.CopyFrom(request_of(0, number))
         caller = kv._caller
         route = caller.route(await caller.table("increment", None), key)
-        response = await caller.finish(caller.start_idempotent(route, batch, ANSWER, None))
+        response = await caller.finish(
+            caller.start_idempotent(route, batch, RESPONSE_DECODER, None)
+        )
         known = self._responses[number]
         require(
             known in (None, response),

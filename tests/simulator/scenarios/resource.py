@@ -81,7 +81,7 @@ class Resource:
             self._written = max(token, self._written)
             self.accepted += is_valid
             self.rejected += not is_valid
-            self._later(lambda: _answer(response, is_valid))
+            self._later(lambda: _resolve(response, is_valid))
 
         self._later(arrive)
         return await response
@@ -90,6 +90,6 @@ class Resource:
         self._scheduler.after(int(self._generator.expovariate(1 / MILLISECOND)), action)
 
 
-def _answer(waiting: asyncio.Future[bool], is_valid: bool) -> None:
+def _resolve(waiting: asyncio.Future[bool], is_valid: bool) -> None:
     if not waiting.done():
         waiting.set_result(is_valid)

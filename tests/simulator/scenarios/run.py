@@ -4,7 +4,7 @@ A *scenario* is a small program whose processes share something, such as a count
 In each process, a few tasks share a client and run one *act* after another. Meanwhile the nemesis
 injects cluster faults, and processes are paused, killed and replaced. A scenario has its own
 checks, based on observed effects instead of the library's state. It can request a fault at a
-critical moment (:meth:`ScenarioRun.endanger`).
+critical moment (:meth:`ScenarioRun.maybe_inject_fault`).
 
 A run has the same phases as every simulation. After the faults stop, each process must complete a
 few more acts, first with a core of the cluster and then with all of it. The processes must then
@@ -46,7 +46,7 @@ SLEEP_MAX = 5 * SECOND
 """The longest suspension of a machine."""
 
 FAULT_DELAY_MEAN = 20 * MILLISECOND
-"""The mean delay of a fault requested with ``endanger``."""
+"""The mean delay of a fault requested with ``maybe_inject_fault``."""
 
 
 class Scenario(Protocol):
@@ -77,12 +77,12 @@ class Load:
     pause_every: int
     pause_mean: int
     kill_every: int
-    danger: float
+    fault_chance: float
     """The probability of a fault when the scenario requests one."""
     clock_drift: float
     level: int
     """The feature level of the cluster."""
-    forgets: bool
+    short_retention: bool
     """Whether the cluster retains transaction outcomes only briefly."""
 
 
@@ -108,7 +108,7 @@ def options_for_scenarios(options: Options) -> Options:
     off: dict[str, Any] = {f"{fault}_every": 0 for fault in faults}
     if options.drains:
         del off["change_every"]
-    usual = Config()
+    defaults = Config()
     nodes = min(options.nodes, 3 if options.partitions == 1 else 5 if options.drains else 4)
     write_quorum = options.config.write_quorum
     config = replace(
@@ -119,15 +119,15 @@ def options_for_scenarios(options: Options) -> Options:
         election_ticks_min=6,
         election_ticks_max=12,
         segment_bytes=64 * KIB,
-        append_bytes_max=usual.append_bytes_max,
+        append_bytes_max=defaults.append_bytes_max,
         pending_commands_max=max(options.config.pending_commands_max, CONCURRENT_REQUESTS),
         log_inflight_bytes_max=max(options.config.log_inflight_bytes_max, 64 * KIB),
         range_keys_max=max(options.config.range_keys_max, SCAN_KEYS_MAX),
-        snapshot_chunk_bytes=usual.snapshot_chunk_bytes,
-        state_hash_interval_ms=usual.state_hash_interval_ms,
+        snapshot_chunk_bytes=defaults.snapshot_chunk_bytes,
+        state_hash_interval_ms=defaults.state_hash_interval_ms,
         lease_ttl_ms_min=100,
-        leases_max=usual.leases_max,
-        lease_keys_max=usual.lease_keys_max,
+        leases_max=defaults.leases_max,
+        lease_keys_max=defaults.lease_keys_max,
     )
     return replace(
         options,
@@ -144,20 +144,24 @@ def draw_load(seed: int) -> Load:
     """Return the load for `seed`."""
     generator = random.Random(f"load {seed}")
     draw = Draw(generator)
-    level, forgets = random.Random(f"level {seed}").choice(((1, False), (2, False), (3, True)))
+    level, short_retention = random.Random(f"level {seed}").choice(
+        ((1, False), (2, False), (3, True))
+    )
     return Load(
         processes=draw.span(1, 5),
         tasks=draw.span(1, 4),
         acts=draw.span(20, 150),
-        timeout=generator.choice((0.2, 1.0, 5.0)) if not forgets else generator.choice((0.2, 0.4)),
+        timeout=generator.choice((0.2, 1.0, 5.0))
+        if not short_retention
+        else generator.choice((0.2, 0.4)),
         wait_timeout=draw.sometimes(0.4, draw.between(0.01, 1.0), 1e6),
         pause_every=draw.sometimes(0.5, draw.span(200, 1500) * MILLISECOND, 0),
         pause_mean=draw.span(20, 3000) * MILLISECOND,
         kill_every=draw.sometimes(0.4, draw.span(300, 2000) * MILLISECOND, 0),
         clock_drift=draw.sometimes(0.3, draw.between(0.0, 0.1), 0.0),
-        danger=draw.between(0.0, 1.0),
+        fault_chance=draw.between(0.0, 1.0),
         level=level,
-        forgets=forgets,
+        short_retention=short_retention,
     )
 
 
@@ -184,14 +188,14 @@ class ScenarioRun:
 
     def run(self) -> None:
         """Run the scenario. Raise an exception on any failure."""
-        self._play()
+        self._run_phases()
         for process in self.setup.processes:
             process.over = True
         self.setup.trace.note("setup", "all workload steps have finished")
         self.setup.finish()
         self._check()
 
-    def _play(self) -> None:
+    def _run_phases(self) -> None:
         simulation = self.setup.simulation
         simulation.trace.note("setup", str(self.load))
         simulation.cluster.start()
@@ -249,7 +253,7 @@ class ScenarioRun:
 
     # --- Programs ---
 
-    async def _perform(self, process: Process) -> None:
+    async def _run_tasks(self, process: Process) -> None:
         """Run the scenario's tasks in one process."""
         async with process.client(timeout=self.load.timeout) as kv:
             await asyncio.gather(*(self._act(kv, process) for _ in range(self.load.tasks)))
@@ -257,31 +261,31 @@ class ScenarioRun:
     async def _act(self, kv: AsyncClient, process: Process) -> None:
         while await process.wait_for_next_step():
             with process.acting():
-                wait_timeout = 30.0 if process.patient else self.load.wait_timeout
+                wait_timeout = 30.0 if process.faults_stopped else self.load.wait_timeout
                 async with asyncio.timeout(wait_timeout):
                     await self.scenario.act(kv, process)
 
     def _enter(self, budget: int) -> Process:
         drift = self.load.clock_drift
-        process = self.setup.enter(self._perform, think_mean=self._think_mean, drift=drift)
+        process = self.setup.enter(self._run_tasks, think_mean=self._think_mean, drift=drift)
         process.budget = budget
         return process
 
     # --- Client faults ---
 
-    def endanger(self, process: Process, *, counts_time: bool = True) -> bool:
+    def maybe_inject_fault(self, process: Process, *, counts_time: bool = True) -> bool:
         """Possibly schedule a fault for `process` soon, and return whether one was scheduled.
 
         If `counts_time` is false, the process does not rely on clocks, so it may be frozen.
         """
-        if self._schedule.over or not self._schedule.chance(self.load.danger):
+        if self._schedule.over or not self._schedule.chance(self.load.fault_chance):
             return False
         # The worst fault is a partition, because the process keeps running. With short outcome
         # retention, it is a suspension that outlasts the retention.
         sleep = self._suspend if counts_time else self._freeze
-        worst = sleep if self.load.forgets else self._cut_off
-        blow = self.generator.choice((worst, worst, self._cut_off, self._pause, sleep, self._kill))
-        self._schedule.later(FAULT_DELAY_MEAN, lambda: blow(process))
+        worst = sleep if self.load.short_retention else self._cut_off
+        fault = self.generator.choice((worst, worst, self._cut_off, self._pause, sleep, self._kill))
+        self._schedule.later(FAULT_DELAY_MEAN, lambda: fault(process))
         return True
 
     def _random_process(self) -> Process:
@@ -320,8 +324,8 @@ class ScenarioRun:
         if process.alive and not process.paused:
             self.setup.cluster.count("client machine suspended")
             process.suspend(is_frozen=is_frozen)
-            asleep = self.generator.randrange(SLEEP_MAX)
-            self.setup.scheduler.after(asleep, lambda: self._resume(process))
+            duration = self.generator.randrange(SLEEP_MAX)
+            self.setup.scheduler.after(duration, lambda: self._resume(process))
 
     def _freeze(self, process: Process) -> None:
         self._suspend(process, is_frozen=True)
@@ -347,7 +351,7 @@ def report_of(
         options = with_moves(options, seed)
     options = options_for_scenarios(profile(options))
     load = draw_load(seed)
-    if load.forgets:
+    if load.short_retention:
         config = replace(options.config, transaction_outcome_retention_ms=RETENTION_MS)
         options = replace(options, config=config)
     run = ScenarioRun(seed, make, options, load, print_lines=print_lines)

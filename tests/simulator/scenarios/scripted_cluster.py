@@ -64,11 +64,11 @@ class ScriptedCluster:
         scheduler.run(until=scheduler.now + milliseconds * MILLISECOND)
 
     def run_until(
-        self, is_so: Callable[[], bool], what: str, milliseconds_max: int = 10_000
+        self, condition: Callable[[], bool], what: str, milliseconds_max: int = 10_000
     ) -> int:
-        """Advance time until `is_so` returns True, and return the elapsed milliseconds."""
+        """Advance time until `condition` returns True, and return the elapsed milliseconds."""
         for passed in range(milliseconds_max):
-            if is_so():
+            if condition():
                 return passed
             self.run(1)
         raise AssertionError(f"timed out after {milliseconds_max} ms waiting for: {what}")
@@ -119,9 +119,9 @@ class ScriptedCluster:
         assert node.manager is not None
         return node.manager.replicas[KEYS].machine.status().applied_index
 
-    def has_logged(self, words: str) -> bool:
-        """Return whether a line of the timeline contains `words`."""
-        return any(words in line for line in self.simulation.trace.lines)
+    def has_logged(self, text: str) -> bool:
+        """Return whether a line of the timeline contains `text`."""
+        return any(text in line for line in self.simulation.trace.lines)
 
     # --- Actions ---
 

@@ -14,7 +14,7 @@ TTL = 1.0
 PERMITS = 2
 
 
-def writers_are_alone(inside: Sequence[Visitor]) -> bool:
+def is_one_writer_or_only_readers(inside: Sequence[Visitor]) -> bool:
     """Return whether the visitors are one writer or only readers."""
     return len(inside) == 1 or all(visitor.purpose == "read" for visitor in inside)
 
@@ -24,12 +24,12 @@ class Sharing:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._library = run.shared_resource("library", writers_are_alone)
+        self._library = run.shared_resource("library", is_one_writer_or_only_readers)
         self._workshop = run.shared_resource("workshop", lambda inside: len(inside) <= PERMITS)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Hold the read lock, the write lock or a permit for a while."""
-        timeout = None if process.patient else self._generator.choice((None, 0.1, 3.0))
+        timeout = None if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
         books = kv.read_write_lock("books", ttl=TTL, timeout=timeout)
         match self._generator.choice(("read", "read", "write", "work")):
             case "read":

@@ -17,31 +17,32 @@ class Tally:
 
     >>> tally = Tally()
     >>> with tally.attempt(): pass
-    >>> tally.check(1, "the count"); tally.certain, tally.perhaps
+    >>> tally.check(1, "the count"); tally.certain, tally.uncertain
     (1, 0)
     """
 
     def __init__(self) -> None:
         self.certain = 0
-        self.perhaps = 0
+        self.uncertain = 0
 
     @contextmanager
     def attempt(self, amount: int = 1) -> Iterator[None]:
         """Count the library call in the block according to its outcome."""
-        self.perhaps += amount
+        self.uncertain += amount
         try:
             yield
         except UnknownOutcome:
             raise
         except KvorumError:
-            self.perhaps -= amount
+            self.uncertain -= amount
             raise
-        self.perhaps -= amount
+        self.uncertain -= amount
         self.certain += amount
 
     def check(self, count: int, what: str) -> None:
         """Raise Violation if `count` is outside the possible range."""
-        most = self.certain + self.perhaps
+        maximum = self.certain + self.uncertain
         require(
-            self.certain <= count <= most, f"{what} is {count}, expected {self.certain} to {most}"
+            self.certain <= count <= maximum,
+            f"{what} is {count}, expected {self.certain} to {maximum}",
         )

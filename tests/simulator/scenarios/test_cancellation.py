@@ -102,7 +102,7 @@ def test_swallowed_cancellation_is_detected() -> None:
 
 def test_leaked_task_is_detected() -> None:
     async def program(process: Process) -> None:
-        process.forgotten = asyncio.create_task(asyncio.sleep(10**6))  # type: ignore[attr-defined]
+        process.leaked_task = asyncio.create_task(asyncio.sleep(10**6))  # type: ignore[attr-defined]
 
     with pytest.raises(Violation, match="these tasks are still running"):
         run_processes(program)

@@ -44,13 +44,13 @@ def test_function_that_writes_its_own_key_delays_itself_only_twice():
     async def program(process):
         async with process.client() as kv:
 
-            async def defeat_itself(t):
+            async def conflict_with_itself(t):
                 await add_one(t)
                 await kv.increment("hot")
 
             started_at = process.loop.time()
             with pytest.raises(Conflict):
-                await kv.run_transaction(defeat_itself, attempts_max=7, timeout=30)
+                await kv.run_transaction(conflict_with_itself, attempts_max=7, timeout=30)
             assert process.loop.time() - started_at < 6
             assert (await kv.get("hot")).value == b"7"
 
@@ -124,14 +124,14 @@ def test_retried_prepare_rejected_at_admission_is_reported_as_maybe_prepared():
                 prepare = Submission(prepare=Prepare(transaction=identity, part=part))
                 (node,) = setup.cluster.members
                 setup.cluster.network.clog(node.number, process.endpoint)
-                answers = asyncio.create_task(send_round(kv._caller, {group: prepare}, 5.0))
+                responses = asyncio.create_task(send_round(kv._caller, {group: prepare}, 5.0))
                 await asyncio.sleep(0.05)
                 setup.enter(scan).start()
                 await asyncio.sleep(0.1)
                 for stream in list(process._streams.values()):
                     stream._break("the connection was reset")
                 setup.cluster.network.unclog(node.number, process.endpoint)
-                assert isinstance((await answers)[group], MaybePrepared)
+                assert isinstance((await responses)[group], MaybePrepared)
 
         async def scan(process):
             async with process.client() as kv:

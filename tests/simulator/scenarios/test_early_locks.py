@@ -88,11 +88,11 @@ def test_writers_wait_for_early_locks() -> None:
             table = await kv._caller.table("test", None)
             group = table.group_of(b"a")
             part = TransactionPart(reads=[KeyRead(key=b"a")])
-            async with early_locks(kv._caller, {group: part}, 5.0) as let_go:
+            async with early_locks(kv._caller, {group: part}, 5.0) as release:
                 writing = asyncio.create_task(kv.put("a", "1"))
                 await asyncio.sleep(0.05)
                 assert not writing.done()
-                let_go()
+                release()
                 await writing
 
     run_processes(program, partitions=3)

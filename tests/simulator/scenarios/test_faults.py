@@ -21,7 +21,7 @@ from kvorum_server.storage.wal import WriteAheadLog
 from tests.simulator.options import draw_options, without_faults
 from tests.simulator.scenarios.scripted_cluster import CONFIG as STORY_CONFIG
 from tests.simulator.scenarios.scripted_cluster import KEYS, ScriptedCluster
-from tests.simulator.world.damage import flip_log, places_below_claim
+from tests.simulator.world.damage import durable_prefixes, flip_log
 from tests.simulator.world.disk import Killed, SimulatedDisk
 from tests.simulator.world.engine import SimulatedEngine
 from tests.simulator.world.node import Node
@@ -33,7 +33,7 @@ GROUP = 1
 CONFIG = Config(checkpoint_entries=10**6)
 
 
-class LonelyNode:
+class SingleNode:
     """A single-node cluster in which the write of each turn is durable by the next turn."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class LonelyNode:
         )
         self.durable: list[Event] = []
 
-    def lose_the_state(self) -> None:
+    def lose_state(self) -> None:
         """Discard the engine state, as if it was never flushed. The log is kept."""
         self.engine = SimulatedEngine(random.Random(1))
 
@@ -84,7 +84,7 @@ class LonelyNode:
 
 def test_log_time_after_restart_continues_from_end_of_log() -> None:
     """A restarted node becomes leader and gets a command before it has applied its log."""
-    node = LonelyNode()
+    node = SingleNode()
     bootstrap = make_bootstrap(
         cluster_id=b"one",
         members=(("n1", "n1:7400"),),
@@ -105,7 +105,7 @@ def test_log_time_after_restart_continues_from_end_of_log() -> None:
     before = node.manager.replicas[GROUP].machine.status().log_time
     assert before > 0
 
-    node.lose_the_state()
+    node.lose_state()
     node.start()
     assert node.manager.replicas[GROUP].machine.status().log_time == 0
     node.tick_until_it_may_lead()
@@ -151,7 +151,7 @@ def test_stream_broken_during_handshake_is_redialled() -> None:
             for link in links._links.values()
         )
 
-    for is_so, what in (
+    for condition, what in (
         (lambda: scripted.has_logged("peer lost"), "broken stream"),
         (half_open, "hello"),
     ):
@@ -160,7 +160,7 @@ def test_stream_broken_during_handshake_is_redialled() -> None:
         scripted.run(30)
         network.heal()
         scripted.cluster.links_changed()
-        scripted.run_until(is_so, what)
+        scripted.run_until(condition, what)
     network.split([one.number], [other.number])
     scripted.cluster.links_changed()
     scripted.run_until(lambda: not half_open(), "end of the acceptor")
@@ -289,7 +289,7 @@ def test_bit_flip_anywhere_below_claim_is_detected() -> None:
     scripted = ScriptedCluster(nodes=1, operations_max=60)
     scripted.run(1500)
     node = scripted.leader
-    for name, used in places_below_claim(node.disk):
+    for name, used in durable_prefixes(node.disk):
         for offset in range(0, used, 101):
             disk = node.disk.copy(random.Random(1))
             disk.flip(name, offset, offset % 8)

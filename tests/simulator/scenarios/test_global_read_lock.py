@@ -71,10 +71,10 @@ def test_round_ends_when_a_partition_rejects() -> None:
                 identity = TransactionId(number=name * 16, primary=first, not_after=log_time + 900)
                 return Submission(prepare=Prepare(transaction=identity, part=part))
 
-            answers = await send_round(kv._caller, {second: prepare(b"a")}, 5.0)
-            assert list(answers) == [second]
-            answers = await send_round(kv._caller, {second: prepare(b"b")}, 5.0)
-            assert isinstance(answers[second], Locked)
+            responses = await send_round(kv._caller, {second: prepare(b"a")}, 5.0)
+            assert list(responses) == [second]
+            responses = await send_round(kv._caller, {second: prepare(b"b")}, 5.0)
+            assert isinstance(responses[second], Locked)
             abort = Decide(transaction=prepare(b"a").prepare.transaction, participants=[second])
             assert await send_round(kv._caller, {first: Submission(decide=abort)}, 5.0) == {
                 first: ABORTED
@@ -85,11 +85,11 @@ def test_round_ends_when_a_partition_rejects() -> None:
 
 
 def test_pause_longer_than_cluster_age_leaves_no_transaction_time() -> None:
-    async def come_late(process: Process) -> None:
+    async def late_writer(process: Process) -> None:
         async with process.client(timeout=5.0) as kv:
             group, *_ = await groups_of(kv)
             before = await kv._caller.log_time(group, None)
             identity = await new_identity(kv._caller, group, process.loop.time() - 3600.0)
             assert before <= identity.not_after <= await kv._caller.log_time(group, None)
 
-    run_processes(come_late, partitions=3)
+    run_processes(late_writer, partitions=3)

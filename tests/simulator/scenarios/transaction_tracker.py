@@ -26,7 +26,7 @@ from tests.simulator.scenarios.run import ScenarioRun
 PROTOCOLS: tuple[Protocol, ...] = get_args(Protocol)
 Outcome = Literal["committed", "aborted", "unknown"]
 RETRY_SECONDS = 0.1
-PATIENCE_SECONDS = 5.0
+LONG_TIMEOUT_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.5
 """The longest random pause, which spreads out attempts so that all eventually succeed."""
 
@@ -48,9 +48,9 @@ class TransactionTracker:
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
-        self._endanger = run.endanger
+        self._maybe_inject_fault = run.maybe_inject_fault
         self._scheduler = run.setup.scheduler
-        self._takes_receipts = run.load.forgets
+        self._takes_receipts = run.load.short_retention
         self._all: list[TrackedTransaction] = []
 
     async def make(
@@ -59,9 +59,9 @@ class TransactionTracker:
         process: Process,
         act: Callable[[TrackedTransaction], Awaitable[None]],
         *,
-        insist: bool = False,
+        retry: bool = False,
     ) -> TrackedTransaction:
-        """Run a function in a transaction and commit it, with retries if `insist` is set.
+        """Run a function in a transaction and commit it, with retries if `retry` is set.
 
         Library errors are propagated.
         """
@@ -79,15 +79,15 @@ class TransactionTracker:
                 tracked.receipt = receipt
                 transaction.put(tracked.receipt, process.name)
             tracked.outcome = "unknown"
-            self._endanger(process, counts_time=False)
+            self._maybe_inject_fault(process, counts_time=False)
 
         timeout = None
-        if process.patient:
-            timeout = PATIENCE_SECONDS
+        if process.faults_stopped:
+            timeout = LONG_TIMEOUT_SECONDS
             await asyncio.sleep(self._generator.random() * PAUSE_SECONDS_MAX)
         protocol = self._generator.choice(PROTOCOLS)
         try:
-            if insist:
+            if retry:
                 await kv.run_transaction(attempt, protocol=protocol, timeout=timeout)
             else:
                 async with kv.transaction(protocol=protocol, timeout=timeout) as transaction:
@@ -104,8 +104,8 @@ class TransactionTracker:
         """Resolve all unknown outcomes by querying the cluster."""
         for tracked in self._all:
             if tracked.receipt:
-                is_there = await kv.get(tracked.receipt) is not None
-                found: Outcome = "committed" if is_there else "aborted"
+                has_receipt = await kv.get(tracked.receipt) is not None
+                found: Outcome = "committed" if has_receipt else "aborted"
                 reported = tracked.outcome
                 require(
                     reported in (found, "unknown"),

@@ -38,7 +38,7 @@ WatchLogs = dict[GroupId, WatchLog]
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class ViewSnapshot:
     """The items of one partition in a view, and the revision that the view had reached."""
 
     group: GroupId
@@ -53,9 +53,9 @@ class Watching:
         self._generator = run.generator
         self._cluster = run.setup.cluster
         self._watch_logs: list[WatchLogs] = []
-        self._left: list[WatchLogs] = []
+        self._idle_watches: list[WatchLogs] = []
         """The watch logs that are not in use, which any process may resume."""
-        self._shown: list[Shown] = []
+        self._snapshots: list[ViewSnapshot] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
         """Write, watch or open a view."""
@@ -92,8 +92,8 @@ class Watching:
         )
         try:
             async with watch:
-                for group, place in watch.places.items():
-                    watch_logs[group].begin = watch_logs[group].begin or place
+                for group, position in watch.places.items():
+                    watch_logs[group].begin = watch_logs[group].begin or position
                 for _ in range(self._generator.randrange(1, WRITES_MAX)):
                     key = self._generator.choice(KEYS).encode()
                     written = await kv.put(key, process.name)
@@ -106,15 +106,15 @@ class Watching:
             for watch_log in watch_logs.values():
                 watch_log.is_over = True
         finally:
-            for group, place in watch.places.items():
-                watch_logs[group].since = max(watch_logs[group].since, place)
+            for group, position in watch.places.items():
+                watch_logs[group].since = max(watch_logs[group].since, position)
             if not watch_logs[table.groups[0]].is_over:
-                self._left.append(watch_logs)
+                self._idle_watches.append(watch_logs)
 
     def _take_watch_logs(self) -> WatchLogs:
         """Return new watch logs, or unused ones without the events that will be redelivered."""
-        if self._left and self._generator.random() < 0.7:
-            watch_logs = self._left.pop(self._generator.randrange(len(self._left)))
+        if self._idle_watches and self._generator.random() < 0.7:
+            watch_logs = self._idle_watches.pop(self._generator.randrange(len(self._idle_watches)))
             for watch_log in watch_logs.values():
                 watch_log.events = [
                     one for one in watch_log.events if one.item.mod_revision < watch_log.since
@@ -140,13 +140,14 @@ class Watching:
             written = await kv.put(key, process.name)
             await view.wait_for()
             places = view._watch.places
-            place = places[table.group_of(key)]
+            position = places[table.group_of(key)]
             require(
-                place > written.revision, f"{view} is at {place} but does not contain {written}"
+                position > written.revision,
+                f"{view} is at {position} but does not contain {written}",
             )
-            for group, place in places.items():
+            for group, position in places.items():
                 items = {key: item for key, item in view.items() if table.group_of(key) == group}
-                self._shown.append(Shown(group, place - 1, items))
+                self._snapshots.append(ViewSnapshot(group, position - 1, items))
 
     async def check(self, kv: AsyncClient) -> None:
         """Check the watch logs and views against the committed logs."""
@@ -154,12 +155,12 @@ class Watching:
             replayed = replay_all(self._cluster, group)
             received = [watch_logs[group] for watch_logs in self._watch_logs]
             check_watch_delivery(received, replayed.events, replayed.model.compacted_revision)
-            for shown in self._shown:
+            for shown in self._snapshots:
                 if shown.group == group:
-                    check_shown(shown, replayed.events)
+                    check_view_snapshot(shown, replayed.events)
 
 
-def check_shown(shown: Shown, happened: Sequence[WatchEvent]) -> None:
+def check_view_snapshot(shown: ViewSnapshot, happened: Sequence[WatchEvent]) -> None:
     """Raise Violation unless the view matches the state at its revision or a later one."""
     present: dict[bytes, Item] = {}
     for event in happened:

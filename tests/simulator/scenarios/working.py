@@ -27,7 +27,7 @@ class Working:
         self._clocks_agree = run.clocks_agree
         self._put: set[bytes] = set()
         """The jobs whose put was acknowledged."""
-        self._perhaps: set[bytes] = set()
+        self._maybe_put: set[bytes] = set()
         self._worked_on: set[bytes] = set()
         self._done: set[bytes] = set()
         self._inside: dict[int, list[Visitor]] = defaultdict(list)
@@ -38,13 +38,13 @@ class Working:
         """Add some jobs, or process one."""
         queue = kv.queue(NAME, ttl=TTL)
         if len(self._put) - len(self._done) <= self._generator.randrange(4):
-            first = len(self._perhaps)
+            first = len(self._maybe_put)
             jobs = [b"%d" % number for number in range(first, first + 3)]
-            self._perhaps.update(jobs)
+            self._maybe_put.update(jobs)
             await queue.put_many(jobs)
             self._put.update(jobs)
         else:
-            timeout = 3.0 if process.patient else self._generator.choice((None, 0.1, 3.0))
+            timeout = 3.0 if process.faults_stopped else self._generator.choice((None, 0.1, 3.0))
             async with queue.take(timeout=timeout) as job:
                 value = await self._work(process, job)
             self._done.add(value)
@@ -57,7 +57,7 @@ class Working:
             not others or not self._clocks_agree, f"{visitor} concurrently with {others}"
         )
         process.require(
-            job.value in self._perhaps, f"the job {job.value!r} was never added to the queue"
+            job.value in self._maybe_put, f"the job {job.value!r} was never added to the queue"
         )
         process.require(
             job.value not in self._done,
@@ -74,7 +74,7 @@ class Working:
         inside.append(visitor)
         try:
             await asyncio.sleep(self._generator.expovariate(1 / 0.1))
-            if self._generator.random() < 0.1 and not process.patient:
+            if self._generator.random() < 0.1 and not process.faults_stopped:
                 raise KvorumError("the work failed")
             self._worked_on.add(job.value)
             return job.value
@@ -91,5 +91,5 @@ class Working:
         require(list(left) == sorted(left), f"the remaining jobs are out of order: {list(left)}")
         again = self._done & set(left.values())
         require(not again, f"the acknowledged jobs {again} are still queued")
-        forgotten = self._put - self._worked_on - set(left.values())
-        require(not forgotten, f"the jobs {forgotten} were added but never completed")
+        missing = self._put - self._worked_on - set(left.values())
+        require(not missing, f"the jobs {missing} were added but never completed")

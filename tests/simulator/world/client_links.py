@@ -24,7 +24,7 @@ UNCONFIRMED_MAX = 3
 USER = Identity(1, "everybody")
 """The user of all clients and of the operator when auth is enabled."""
 
-Place = tuple[int, int]
+StreamKey = tuple[int, int]
 """A client's endpoint and stream number, which is 0 for individual frames."""
 
 SIMULATED = RemoteCaller("127.0.0.1:1", names=Names(user=USER.name))
@@ -50,7 +50,7 @@ class ClientLinks:
     send: Callable[[int, ClientBytes], None]
     when_running: Callable[[Action], None]
     """Runs an action next, or when the paused process resumes."""
-    _connections: dict[Place, Connection] = field(default_factory=dict)
+    _connections: dict[StreamKey, Connection] = field(default_factory=dict)
 
     # --- Receiving ---
 
@@ -59,74 +59,76 @@ class ClientLinks:
         if isinstance(frame, bytes):
             self.when_running(lambda: self._receive_bare((client, 0), frame))
             return
-        place = (client, frame.stream)
-        connection = self._connections.get(place)
+        stream_key = (client, frame.stream)
+        connection = self._connections.get(stream_key)
         if connection is None:
             if frame.reset:
                 return
             if frame.number != 1 or frame.accepted_at:
                 send_reset(frame, lambda response: self.send(client, response))
                 return
-            connection = self._accept(place, frame)
+            connection = self._accept(stream_key, frame)
         assert connection.transport is not None
         connection.transport.receive(frame)
 
-    def _receive_bare(self, place: Place, data: bytes) -> None:
-        connection = self._connections.get(place)
+    def _receive_bare(self, stream_key: StreamKey, data: bytes) -> None:
+        connection = self._connections.get(stream_key)
         if connection is None:
-            connection = self._open(place, self.core.sessions.open(SIMULATED), None)
+            connection = self._open(stream_key, self.core.sessions.open(SIMULATED), None)
         connection.served.receive(data)
 
-    def _accept(self, place: Place, frame: StreamFrame) -> Connection:
-        client, number = place
+    def _accept(self, stream_key: StreamKey, frame: StreamFrame) -> Connection:
+        client, number = stream_key
         transport = Stream(
             number=number,
             scheduler=self.scheduler,
             transmit=lambda sent: self.send(client, sent),
-            deliver=lambda data: self.when_running(lambda: self._deliver(connection, place, data)),
-            broken=lambda _: self._close(place),
-            confirmed=lambda: self._write_soon(connection, place),
+            deliver=lambda data: self.when_running(
+                lambda: self._deliver(connection, stream_key, data)
+            ),
+            broken=lambda _: self._close(stream_key),
+            confirmed=lambda: self._write_soon(connection, stream_key),
             watches=frame.watches,
             accepted_at=self.scheduler.now,
         )
         streams = self.core.watches if frame.watches else self.core.sessions
         served = streams.open(SIMULATED)
-        connection = self._open(place, served, transport)
+        connection = self._open(stream_key, served, transport)
         return connection
 
     def _open(
-        self, place: Place, served: ClientStream[Any], transport: Stream | None
+        self, stream_key: StreamKey, served: ClientStream[Any], transport: Stream | None
     ) -> Connection:
-        connection = self._connections[place] = Connection(served, transport)
-        served.wake = lambda: self._write_soon(connection, place)
+        connection = self._connections[stream_key] = Connection(served, transport)
+        served.wake = lambda: self._write_soon(connection, stream_key)
         return connection
 
-    def _deliver(self, connection: Connection, place: Place, data: bytes) -> None:
+    def _deliver(self, connection: Connection, stream_key: StreamKey, data: bytes) -> None:
         # During a pause, the stream may have broken and a late duplicate may have opened another.
-        if self._connections.get(place) is connection:
+        if self._connections.get(stream_key) is connection:
             connection.served.receive(data)
 
     # --- Sending ---
 
-    def _write_soon(self, connection: Connection, place: Place) -> None:
+    def _write_soon(self, connection: Connection, stream_key: StreamKey) -> None:
         if not connection.is_writing:
             connection.is_writing = True
-            self.when_running(lambda: self._write(connection, place))
+            self.when_running(lambda: self._write(connection, stream_key))
 
-    def _write(self, connection: Connection, place: Place) -> None:
+    def _write(self, connection: Connection, stream_key: StreamKey) -> None:
         connection.is_writing = False
-        if self._connections.get(place) is not connection:
+        if self._connections.get(stream_key) is not connection:
             return
         served, transport = connection.served, connection.transport
         while served.is_due and (transport is None or transport.unconfirmed <= UNCONFIRMED_MAX):
             for data in served.frames():
                 if transport is None:
-                    self.send(place[0], data)
+                    self.send(stream_key[0], data)
                 else:
                     transport.send(data)
             served.written()
         if served.is_closed and not served.is_due:
-            self._hang_up(place)
+            self._hang_up(stream_key)
 
     # --- Closing ---
 
@@ -134,21 +136,21 @@ class ClientLinks:
         """Close a client's streamless connection. Streams detect failures themselves."""
         self._close((client, 0))
 
-    def _close(self, place: Place) -> None:
-        connection = self._connections.pop(place, None)
+    def _close(self, stream_key: StreamKey) -> None:
+        connection = self._connections.pop(stream_key, None)
         if connection is not None:
             connection.served.end()
 
-    def _hang_up(self, place: Place) -> None:
-        transport = self._connections[place].transport
+    def _hang_up(self, stream_key: StreamKey) -> None:
+        transport = self._connections[stream_key].transport
         if transport is not None:
             transport.close()
-        self._close(place)
+        self._close(stream_key)
 
     def hang_up(self) -> None:
         """Close all streams, so that the clients reconnect, possibly to another node."""
-        for place in list(self._connections):
-            self._hang_up(place)
+        for stream_key in list(self._connections):
+            self._hang_up(stream_key)
 
     def stop(self) -> None:
         """Stop all retransmissions and acknowledgements, because the process has exited."""

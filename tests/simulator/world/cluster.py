@@ -70,7 +70,7 @@ class Cluster:
         self.turns = 0
         self.corrupt: set[tuple[int, GroupId]] = set()
         """The (node, group) pairs with a corrupt row, which are not compared until rebuilt."""
-        self.harmed: set[GroupId] = set()
+        self.corrupted_groups: set[GroupId] = set()
         """The groups that have ever had a corrupt row."""
         self.faults: Counter[str] = Counter()
         """The number of injected faults, by type."""
@@ -82,7 +82,7 @@ class Cluster:
         """The gRPC servers of all past and present processes; None if nodes serve no gRPC."""
         self.leaving: set[NodeId] = set()
         """The nodes whose removal was requested, which may take effect at any time."""
-        self.coming: set[NodeId] = set()
+        self.promoting: set[NodeId] = set()
         """The nodes whose promotion was requested, which may take effect at any time."""
         self._configurations: dict[tuple[int, GroupId], Configuration] = {}
         """The last observed configuration of each group on each node."""
@@ -243,7 +243,7 @@ class Cluster:
             if (node.has_joined or node.is_initial) and not node.was_removed
         ]
 
-    def suffices(self, nodes: Iterable[Node]) -> bool:
+    def is_quorum(self, nodes: Iterable[Node]) -> bool:
         """Return whether `nodes` are a quorum in every configuration that a member uses."""
         identities = {node.identity for node in nodes}
         configurations = {
@@ -262,13 +262,13 @@ class Cluster:
                 for _, configuration in configurations
             )
             and all(
-                self._are_enough(len(voters & identities), len(voters))
+                self._is_quorum_size(len(voters & identities), len(voters))
                 for voters in self._wanted({one for _, one in configurations})
                 if voters
             )
         )
 
-    def _are_enough(self, present: int, voters: int) -> bool:
+    def _is_quorum_size(self, present: int, voters: int) -> bool:
         """Return whether `present` of `voters` can elect and write in every kind of group."""
         writers = min(self.options.config.write_quorum, voters)
         return 2 * present > voters and (
@@ -277,14 +277,14 @@ class Cluster:
 
     def _wanted(self, configurations: Iterable[Configuration]) -> Iterator[set[NodeId]]:
         """Yield the voter sets that may take effect, given placements and pending changes."""
-        coming = {identity for identity in self.coming if not self.node_of(identity).lost}
+        promoting = {identity for identity in self.promoting if not self.node_of(identity).lost}
         roster = self.roster()
         placements = {} if roster is None else roster.placements
         for placement in placements.values():
             voters = {seat.identity for seat in placement.seats if seat.voter}
             yield voters
             yield voters - self.leaving
-            yield voters | coming
+            yield voters | promoting
         for configuration in configurations:
             voters = {
                 one.identity for one in configuration.members if one.replica in configuration.voters
@@ -303,23 +303,23 @@ class Cluster:
 
     def tolerates_loss_of(self, victim: Node) -> bool:
         """Return whether the uncorrupted members are a quorum without `victim`."""
-        return self.suffices(
+        return self.is_quorum(
             node for node in self.members if node is not victim and not node.is_corrupt
         )
 
     def may_leave(self, identity: NodeId) -> bool:
         """Record and allow a removal if the uncorrupted members remain a quorum."""
-        return self._may(self.leaving, identity)
+        return self._try_reserve(self.leaving, identity)
 
     def may_vote(self, identity: NodeId) -> bool:
         """Record and allow a promotion if the uncorrupted members remain a quorum."""
-        return self._may(self.coming, identity)
+        return self._try_reserve(self.promoting, identity)
 
-    def _may(self, pending: set[NodeId], identity: NodeId) -> bool:
+    def _try_reserve(self, pending: set[NodeId], identity: NodeId) -> bool:
         if identity in pending:
             return True
         pending.add(identity)
-        has_quorum = self.suffices(node for node in self.members if not node.is_corrupt)
+        has_quorum = self.is_quorum(node for node in self.members if not node.is_corrupt)
         if not has_quorum:
             pending.discard(identity)
         return has_quorum
@@ -331,7 +331,7 @@ class Cluster:
             random.Random(f"{seed} workload"),
             random.Random(f"{seed} leases"),
         )
-        around = ClientContext(
+        context = ClientContext(
             options=self.options,
             scheduler=self.scheduler,
             network=self.network,
@@ -341,30 +341,30 @@ class Cluster:
             trace=self.trace,
         )
         clients: list[SimulatedClient] = []
-        hostile = self._generator.randrange(self.options.clients // 2 + 1)
+        bare_clients = self._generator.randrange(self.options.clients // 2 + 1)
         for number in range(self.options.clients):
             endpoint = CLIENT_ENDPOINTS + number
             generator = random.Random(f"{seed} client {number}")
             client: SimulatedClient
-            if number < hostile:
-                client = Client(endpoint, around, generator)
+            if number < bare_clients:
+                client = Client(endpoint, context, generator)
             else:
-                client = self._make_process(endpoint, around, generator)
+                client = self._make_process(endpoint, context, generator)
             client.reads = 1.0 if number % 3 == 1 else self.options.reads
             client.budget = self.options.operations_max // self.options.clients
             clients.append(client)
         for number in range(self.options.watchers):
             generator = random.Random(f"{seed} watcher {number}")
             endpoint = CLIENT_ENDPOINTS + len(clients)
-            clients.append(Watcher(endpoint, around, generator, generator.choice((0.0, 0.1, 0.5))))
+            clients.append(Watcher(endpoint, context, generator, generator.choice((0.0, 0.1, 0.5))))
         return clients
 
     def _make_process(
-        self, endpoint: int, around: ClientContext, generator: random.Random
+        self, endpoint: int, context: ClientContext, generator: random.Random
     ) -> Process:
         return Process(
             endpoint,
-            LibraryUser(around, generator).run,
+            LibraryUser(context, generator).run,
             scheduler=self.scheduler,
             network=self.network,
             nodes=self.endpoints,
@@ -387,17 +387,21 @@ class Cluster:
         """See ``Observer``."""
         assert node.recovered is not None
         assert node.manager is not None
-        self._compared = {at: place for at, place in self._compared.items() if at[0] != node.number}
+        self._compared = {
+            at: position for at, position in self._compared.items() if at[0] != node.number
+        }
         for group, replica in node.manager.replicas.items():
             # The crash may have lost an unsynced configuration.
             self._configurations[node.number, group] = replica.consensus.configuration
         if not node.is_copy:
             self.checkers.started(node.name, node.recovered)
         if self.grpc_servers is not None:
-            node.grpc = GrpcServer(node.core, self._world, number=node.number, life=node.life)
+            node.grpc = GrpcServer(
+                node.core, self._world, number=node.number, incarnation=node.incarnation
+            )
             self.grpc_servers.append(node.grpc)
 
-    def turned(self, node: Node, effects: Effects) -> None:
+    def turn_finished(self, node: Node, effects: Effects) -> None:
         """See ``Observer``."""
         self.turns += 1
         if node.is_copy:
@@ -416,7 +420,7 @@ class Cluster:
         for transition in effects.transitions:
             # The product also compares states, and may detect only injected corruption.
             if transition.name in ("states differ", "state lost"):
-                known = transition.group in self.harmed
+                known = transition.group in self.corrupted_groups
                 require(known, f"{node.name}: {transition.name} {transition.details}")
         if node.manager.has_bootstrapped and not node.has_joined:
             node.has_joined = True
@@ -433,11 +437,11 @@ class Cluster:
                 continue
             machine = replica.machine.status()
             self.checkers.check_status(node.identity, group, status, machine)
-            place = (replica.space, machine.applied_index)
+            position = (replica.space, machine.applied_index)
             rows_every = ROWS_EVERY * self.check_interval_factor
             is_due = machine.applied_index and machine.applied_index % rows_every == 0
-            if is_due and self._compared.get((node.number, group)) != place:
-                self._compared[node.number, group] = place
+            if is_due and self._compared.get((node.number, group)) != position:
+                self._compared[node.number, group] = position
                 self.compare_rows(node, group)
 
     def compare_rows(self, node: Node, group: GroupId) -> None:
@@ -460,7 +464,7 @@ class Cluster:
         start = table_prefix(node.manager.replicas[group].space, Table.CURRENT)
         node.engine.write({start + escape(UNUSED_KEY): b"rot"})
         self.corrupt.add((node.number, group))
-        self.harmed.add(group)
+        self.corrupted_groups.add(group)
 
     def synced(self, node: Node, writes: int) -> None:
         """See ``Observer``."""
@@ -573,7 +577,7 @@ def _check_handover(node: Node, effects: Effects) -> None:
 
 
 def _bootstrap(identities: list[int], options: Options) -> peer_pb2.Bootstrap:
-    everywhere = len(identities)
+    node_count = len(identities)
     names = [f"n{number}" for number, _ in enumerate(identities, 1)]
     members = tuple((name, f"{name}:7400") for name in names)
     return make_bootstrap(
@@ -581,7 +585,7 @@ def _bootstrap(identities: list[int], options: Options) -> peer_pb2.Bootstrap:
         members=members,
         identities=dict(zip(names, identities, strict=True)),
         partitions=options.partitions,
-        replicas=min(options.replicas, everywhere) if options.partitions > 1 else everywhere,
+        replicas=min(options.replicas, node_count) if options.partitions > 1 else node_count,
         protocol=options.config.protocol,
         initial_cluster_hash=InitialCluster.parse(
             ",".join(f"{name}={name}:7400" for name in names)

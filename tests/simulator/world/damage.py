@@ -15,7 +15,7 @@ from kvorum_server.storage.segment import claims_from, segment_number
 from tests.simulator.world.disk import SimulatedDisk
 
 
-def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
+def durable_prefixes(disk: SimulatedDisk) -> list[tuple[str, int]]:
     """Return each segment's name and the length of the prefix that the log records as durable."""
     segments = {
         number: (name, data)
@@ -26,20 +26,20 @@ def places_below_claim(disk: SimulatedDisk) -> list[tuple[str, int]]:
     if not claims:
         return []
     newest = max(claims)
-    places = []
+    prefixes = []
     for number, (name, data) in sorted(segments.items()):
         used = newest.offset if number == newest.segment else len(data.rstrip(b"\0"))
         if number <= newest.segment and used:
-            places.append((name, used))
-    return places
+            prefixes.append((name, used))
+    return prefixes
 
 
 def flip_log(disk: SimulatedDisk, generator: random.Random) -> str:
     """Flip one bit that is recorded as durable, and return its location or an empty string."""
-    places = places_below_claim(disk)
-    if not places:
+    prefixes = durable_prefixes(disk)
+    if not prefixes:
         return ""
-    name, used = generator.choices(places, weights=[used for _, used in places])[0]
+    name, used = generator.choices(prefixes, weights=[used for _, used in prefixes])[0]
     offset = generator.randrange(used)
     disk.flip(name, offset, generator.randrange(8))
     return f"{name} at {offset}"

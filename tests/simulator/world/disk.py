@@ -231,9 +231,9 @@ class SimulatedDisk:
         """Flip one bit in both the visible and the durable contents of a file."""
         node = self._named(name)
         node.flipped = True
-        for face in (node.content, node.durable):
-            if offset < len(face):
-                face[offset] ^= 1 << bit
+        for buffer in (node.content, node.durable):
+            if offset < len(buffer):
+                buffer[offset] ^= 1 << bit
 
     @property
     def damaged(self) -> bool:
@@ -246,22 +246,22 @@ class SimulatedDisk:
 
     def copy(self, random: Random) -> "SimulatedDisk":
         """Return an independent disk with the durable contents of this one."""
-        twin = SimulatedDisk(random, self.capacity_bytes)
+        clone = SimulatedDisk(random, self.capacity_bytes)
         for name, content in self.durable().items():
             node = _Node(bytearray(content), bytearray(content))
-            twin._names[name] = twin._durable_names[name] = node
-        return twin
+            clone._names[name] = clone._durable_names[name] = node
+        return clone
 
     def _surviving_pieces(self, size: int) -> list[tuple[int, int]]:
-        fate = self.random.randrange(4)
-        if fate == 0 or not size:
+        outcome = self.random.randrange(4)
+        if outcome == 0 or not size:
             return []
-        if fate == 1:
+        if outcome == 1:
             return [(0, size)]
         cuts = sorted(self.random.randrange(size + 1) for _ in range(self.random.randrange(1, 4)))
         edges = [0, *cuts, size]
         pieces = list(pairwise(edges))
-        if fate == 2:
+        if outcome == 2:
             return pieces[: self.random.randrange(len(pieces))]
         return [piece for piece in pieces if self.random.random() < 0.5]
 
@@ -279,7 +279,7 @@ def _no_fault(_: str) -> None:
     """Inject no fault."""
 
 
-def _put(face: bytearray, offset: int, data: bytes) -> None:
-    if len(face) < offset:
-        face.extend(bytes(offset - len(face)))
-    face[offset : offset + len(data)] = data
+def _put(buffer: bytearray, offset: int, data: bytes) -> None:
+    if len(buffer) < offset:
+        buffer.extend(bytes(offset - len(buffer)))
+    buffer[offset : offset + len(data)] = data

@@ -63,8 +63,8 @@ class SimulatedEngine(MemoryEngine):
         "_batches",
         "_corrupt",
         "_durable",
+        "_fallback_state",
         "_flushed",
-        "_old",
         "_randomness",
         "was_corrupt",
     )
@@ -75,7 +75,7 @@ class SimulatedEngine(MemoryEngine):
         self._durable: dict[bytes, bytes] = {}
         self._batches: list[dict[bytes, bytes | None]] = []
         self._flushed = 0
-        self._old: dict[bytes, bytes] = {}
+        self._fallback_state: dict[bytes, bytes] = {}
         self._corrupt: frozenset[bytes] = frozenset()
         self.was_corrupt = False
         """Whether any row was corrupt since the last crash. Old snapshots may still have it."""
@@ -113,12 +113,12 @@ class SimulatedEngine(MemoryEngine):
         """Start a flush and return the number of writes that it will cover."""
         return self._flushed + len(self._batches)
 
-    def finish_flush(self, reach: int) -> None:
-        """Finish the flush that returned `reach`. Do not call this after a crash."""
-        assert reach <= self._flushed + len(self._batches), (
+    def finish_flush(self, flush_position: int) -> None:
+        """Finish the flush that returned `flush_position`. Do not call this after a crash."""
+        assert flush_position <= self._flushed + len(self._batches), (
             "a flush cannot cover writes that have not happened"
         )
-        done = max(0, reach - self._flushed)
+        done = max(0, flush_position - self._flushed)
         for batch in self._batches[:done]:
             _apply(self._durable, batch)
         del self._batches[:done]
@@ -152,23 +152,23 @@ class SimulatedEngine(MemoryEngine):
         self._corrupt |= frozenset(self._randomness.sample(keys, min(rows, len(keys))))
         self.was_corrupt = self.is_corrupt
 
-    def remember(self) -> None:
+    def save_fallback_state(self) -> None:
         """Save the current durable state as the one that ``lose`` may revert to."""
-        self._old = dict(self._durable)
+        self._fallback_state = dict(self._durable)
 
     def lose(self) -> None:
         """Revert to the saved state or an empty one. No process may be running."""
         self._batches.clear()
-        self._durable = dict(self._randomness.choice((self._old, {})))
+        self._durable = dict(self._randomness.choice((self._fallback_state, {})))
         self._corrupt = frozenset()
         self._recover(self._durable)
 
     def copy(self, randomness: random.Random) -> "SimulatedEngine":
         """Return an independent engine with the durable state of this one."""
-        twin = SimulatedEngine(randomness)
-        twin._durable = dict(self._durable)
-        twin._recover(twin._durable)
-        return twin
+        clone = SimulatedEngine(randomness)
+        clone._durable = dict(self._durable)
+        clone._recover(clone._durable)
+        return clone
 
     def _recover(self, rows: Mapping[bytes, bytes]) -> None:
         super().__init__()

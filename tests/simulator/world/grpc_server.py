@@ -19,13 +19,13 @@ from kvorum_server.transport.http2.task_call import Tasks
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 from tests.simulator.clients.process import Process, ProcessStream
-from tests.simulator.world.client_links import Place
+from tests.simulator.world.client_links import StreamKey
 from tests.simulator.world.frames import ClientBytes
 from tests.simulator.world.streams import Stream, StreamFrame, send_reset
 from tests.simulator.world.transport import SimulatedTransport
 from tests.simulator.world.world import World
 
-STREAMS_PER_LIFE = 10**6
+STREAMS_PER_INCARNATION = 10**6
 STREAMS_PER_NODE = 10**12
 """A gateway's stream numbers identify its process, because nodes both open and accept streams."""
 
@@ -34,12 +34,14 @@ TIGHT_BUDGETS = ((64 << 20, 1), (64 << 20, 300), (16 << 10, 2000))
 
 
 class GrpcServer:
-    """The gRPC server of node `number`. `life` distinguishes the node's processes."""
+    """The gRPC server of node `number`. `incarnation` distinguishes the node's processes."""
 
-    def __init__(self, core: NodeCore, world: World, *, number: int, life: int) -> None:
+    def __init__(self, core: NodeCore, world: World, *, number: int, incarnation: int) -> None:
         self._core = core
         self._world = world
-        self._generator = generator = random.Random(f"{world.seed} gRPC {number} life {life}")
+        self._generator = generator = random.Random(
+            f"{world.seed} gRPC {number} life {incarnation}"
+        )
         self.process = Process(
             number,
             self._serve,
@@ -49,12 +51,12 @@ class GrpcServer:
             trace=world.trace,
             generator=generator,
             think_mean=1,
-            first_stream=number * STREAMS_PER_NODE + life * STREAMS_PER_LIFE,
+            first_stream=number * STREAMS_PER_NODE + incarnation * STREAMS_PER_INCARNATION,
         )
         if budget := generator.choice((None, *TIGHT_BUDGETS)):
             core.clients.replies = ReplyBudget(bytes_max=budget[0], connection_bytes_max=budget[1])
         self._unauthenticated = UnauthenticatedConnections(files_max=1 << 16)
-        self._transports: dict[Place, SimulatedTransport] = {}
+        self._transports: dict[StreamKey, SimulatedTransport] = {}
         self._stopping = asyncio.Event()
         self.process.loop.run_inside(self._create_services)
         self.process.start()
@@ -62,7 +64,7 @@ class GrpcServer:
     def _create_services(self) -> None:
         core = self._core
         guard = CallGuard(core.manager.access, lambda **_: None)
-        self._tasks = Tasks(self.process.loop.complain)
+        self._tasks = Tasks(self.process.loop.report_error)
         self._gateway = Gateway(
             core, guard=guard, dial=self._dial, tasks=self._tasks, randomness=self._generator
         )
@@ -122,15 +124,15 @@ class GrpcServer:
         """Handle a frame. Return False if it belongs to neither the server nor the gateway."""
         if not isinstance(frame, StreamFrame):
             return False
-        place = (source, frame.stream)
+        stream_key = (source, frame.stream)
         if frame.stream // STREAMS_PER_NODE == self.process.endpoint:
             self.process.receive(source, frame)
-        elif place in self._transports and self._transports[place].stream.is_open:
-            self._transports[place].stream.receive(frame)
+        elif stream_key in self._transports and self._transports[stream_key].stream.is_open:
+            self._transports[stream_key].stream.receive(frame)
         elif not frame.is_http2:
             return False
-        elif frame.number == 1 and not frame.accepted_at and place not in self._transports:
-            self._accept(place).stream.receive(frame)
+        elif frame.number == 1 and not frame.accepted_at and stream_key not in self._transports:
+            self._accept(stream_key).stream.receive(frame)
         else:
             send_reset(frame, lambda response: self._send(source, response))
         return True
@@ -138,8 +140,8 @@ class GrpcServer:
     def _send(self, client: int, frame: StreamFrame) -> None:
         self._world.network.send(self.process.endpoint, client, frame)
 
-    def _accept(self, place: Place) -> SimulatedTransport:
-        client, number = place
+    def _accept(self, stream_key: StreamKey) -> SimulatedTransport:
+        client, number = stream_key
 
         def open_stream(deliver: Callable[[bytes], None], broken: Callable[[str], None]) -> Stream:
             return Stream(
@@ -164,6 +166,8 @@ class GrpcServer:
             protocol.lost.add_done_callback(lambda _: connection.ended())
 
         loop = self.process.loop
-        transport = self._transports[place] = SimulatedTransport(loop, self._generator, open_stream)
+        transport = self._transports[stream_key] = SimulatedTransport(
+            loop, self._generator, open_stream
+        )
         loop.call_soon(serve)
         return transport

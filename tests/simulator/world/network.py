@@ -50,8 +50,8 @@ class Network(Generic[Frame]):
         "_deliver",
         "_epochs",
         "_generator",
+        "_in_flight",
         "_last_arrival",
-        "_on_the_way",
         "_scheduler",
         "corruption",
         "delay_mean",
@@ -92,7 +92,7 @@ class Network(Generic[Frame]):
         # The number of cuts per link. A frame sent before a cut must not arrive after it.
         self._epochs: dict[Link, int] = {}
         self._last_arrival: dict[Link, int] = {}
-        self._on_the_way: dict[Link, int] = {}
+        self._in_flight: dict[Link, int] = {}
         self.statistics = Statistics()
 
     def send(
@@ -123,7 +123,7 @@ class Network(Generic[Frame]):
             self.statistics.damaged += 1
             deliver = self._damaged
         epoch = self._epochs.get(link, 0)
-        self._on_the_way[link] = self._on_the_way.get(link, 0) + 1
+        self._in_flight[link] = self._in_flight.get(link, 0) + 1
 
         def arrive() -> None:
             if self._epochs.get(link, 0) != epoch:
@@ -134,7 +134,7 @@ class Network(Generic[Frame]):
                 self.statistics.clogged += 1
                 waiting.append(arrive)
                 return
-            self._on_the_way[link] -= 1
+            self._in_flight[link] -= 1
             self.statistics.delivered += 1
             deliver(*link, frame)
 
@@ -142,7 +142,7 @@ class Network(Generic[Frame]):
 
     def in_flight(self, source: Endpoint, target: Endpoint) -> int:
         """Return the number of frames in flight from `source` to `target`."""
-        return self._on_the_way.get((source, target), 0)
+        return self._in_flight.get((source, target), 0)
 
     def cut(self, source: Endpoint, target: Endpoint) -> None:
         """Drop all in-flight and future frames from `source` to `target`."""
@@ -153,7 +153,7 @@ class Network(Generic[Frame]):
     def _lose_frames(self, link: Link) -> None:
         self._epochs[link] = self._epochs.get(link, 0) + 1
         self._last_arrival.pop(link, None)
-        self._on_the_way.pop(link, None)
+        self._in_flight.pop(link, None)
 
     def break_stream(self, one: Endpoint, other: Endpoint) -> None:
         """Drop the in-flight frames between two endpoints. Later frames pass."""

@@ -47,7 +47,7 @@ PORT = 7400
 STUCK_POLL = 50 * MILLISECOND
 """The polling interval while a disk is stuck."""
 
-PLENTY_BYTES = 1 << 40
+DEFAULT_CAPACITY_BYTES = 1 << 40
 """The disk capacity when the disk is not filled by a fault."""
 
 
@@ -87,7 +87,7 @@ class Node:
         self.config: Config = world.options.config_of(name)
         self.manager: ReplicaManager | None = None
         self.recovered: Recovered | None = None
-        self.life = 0
+        self.incarnation = 0
         self.paused = False
         self.stopping = False
         self.core: NodeCore
@@ -95,7 +95,7 @@ class Node:
         self._stuck_until = 0
         self._alarm: object = None
         self._generator = random.Random(f"{seed} machine {number}")
-        self.disk = SimulatedDisk(random.Random(f"{seed} disk {number}"), PLENTY_BYTES)
+        self.disk = SimulatedDisk(random.Random(f"{seed} disk {number}"), DEFAULT_CAPACITY_BYTES)
         self.engine = SimulatedEngine(random.Random(f"{seed} engine {number}"))
         self._clock_base = 0
         self._clock_rate = 1.0
@@ -121,7 +121,7 @@ class Node:
         """Start a process from the contents of the disk."""
         assert self.manager is None
         assert not self.lost
-        self.life += 1
+        self.incarnation += 1
         self._guard(self._start)
 
     def _start(self) -> None:
@@ -202,7 +202,7 @@ class Node:
     def _make_host(self, recovered: Recovered) -> ReplicaManager:
         """Create a replica manager on the existing state, or on an empty one if it is corrupt."""
         self._rebuilds = any(one.state_lost for one in recovered.replicas.values())
-        randomness = random.Random(f"{self.world.seed} host {self.number} life {self.life}")
+        randomness = random.Random(f"{self.world.seed} host {self.number} life {self.incarnation}")
         if not self._state_is_corrupt:
             try:
                 manager = ReplicaManager(
@@ -219,7 +219,9 @@ class Node:
         self.world.trace.note(self.name, "the state is discarded")
         self._state_is_corrupt = False
         self.state_is_lost = self._rebuilds = True
-        self.engine = SimulatedEngine(random.Random(f"{self.world.seed} {self.name} {self.life}"))
+        self.engine = SimulatedEngine(
+            random.Random(f"{self.world.seed} {self.name} {self.incarnation}")
+        )
         return ReplicaManager(
             config=self.config,
             engine=self.engine,
@@ -271,7 +273,7 @@ class Node:
 
     def _end(self, *, power_loss: bool) -> None:
         self.manager = None
-        self.life += 1
+        self.incarnation += 1
         self.paused = self.stopping = False
         self.ambush = None
         self._deferred.clear()
@@ -351,10 +353,10 @@ class Node:
 
     def later(self, delay: int, action: Action) -> None:
         """Run `action` after `delay`. A pause defers it, and a process exit cancels it."""
-        life = self.life
+        incarnation = self.incarnation
 
         def run() -> None:
-            if life != self.life:
+            if incarnation != self.incarnation:
                 return
             if self.paused:
                 self._deferred.append(action)
@@ -403,18 +405,18 @@ class Node:
 
     def _turn(self) -> None:
         effects = self.core.turn(self.clock())
-        self.world.observer.turned(self, effects)
+        self.world.observer.turn_finished(self, effects)
         duration = self._delay(int(self.world.options.turn_mean * self.slowness))
         self._busy_until = self.world.scheduler.now + duration + TURN_STEPS
         steps = self.core.carry_out(effects)
-        self.later(duration, lambda: self._carry_out(steps))
+        self.later(duration, lambda: self._perform_effects(steps))
 
-    def _carry_out(self, steps: Iterator[str]) -> None:
+    def _perform_effects(self, steps: Iterator[str]) -> None:
         """Perform a turn's effects: all frames at one instant, and each other effect at its own."""
         for step in steps:
             self.step(step)
             if step != "a frame leaves":
-                self.later(1, lambda: self._carry_out(steps))
+                self.later(1, lambda: self._perform_effects(steps))
                 return
 
     def dial(self, address: str) -> None:
@@ -452,7 +454,7 @@ class Node:
 
     def free_disk(self) -> None:
         """Restore the disk's capacity."""
-        self.disk.capacity_bytes = PLENTY_BYTES
+        self.disk.capacity_bytes = DEFAULT_CAPACITY_BYTES
 
     def stick_disk(self, duration: int) -> None:
         """Block all syncs and flushes for `duration` microseconds."""
@@ -491,10 +493,10 @@ class Node:
 
     def flush(self, done: Callable[[], None]) -> None:
         """See ``Driver``."""
-        reach = self.engine.start_flush()
+        flush_position = self.engine.start_flush()
 
         def finish() -> None:
-            self.engine.finish_flush(reach)
+            self.engine.finish_flush(flush_position)
             done()
 
         self._after_disk(self.world.options.flush_mean, finish)

@@ -42,18 +42,18 @@ class End:
     """One side of a link: its process and, once established, its stream."""
 
     node: Node
-    life: int
+    incarnation: int
     dialling: Dialling | None = None
     stream: PeerStream | None = None
     early: list[Payload] = field(default_factory=list)
     """The payloads that arrived before the handshake finished."""
     is_over: bool = False
-    is_about_to_notice: bool = False
+    is_close_pending: bool = False
 
     @property
-    def is_there(self) -> bool:
+    def is_alive(self) -> bool:
         """Whether the process of this side is still running."""
-        return self.node.alive and self.node.life == self.life
+        return self.node.alive and self.node.incarnation == self.incarnation
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -110,7 +110,7 @@ class PeerLinks:
         if peer is None or not peer.alive or peer.paused or not self._connected(node, peer):
             self._fail(node, dialling, contact, "", "no node listens at the address")
         else:
-            self.meet(node, peer, contact, dialling)
+            self.exchange_hello(node, peer, contact, dialling)
 
     def _fail(
         self, node: Node, dialling: Dialling | None, contact: Contact, status: str, reason: str
@@ -120,12 +120,12 @@ class PeerLinks:
             dialling.ended(0)
             self._redial_later(node, dialling)
 
-    def introduce(self, node: Node, peer: Node) -> None:
+    def send_hello(self, node: Node, peer: Node) -> None:
         """Send a hello from `node` to `peer`, regardless of which should dial."""
         if self._connected(node, peer):
-            self.meet(node, peer, Contact(peer.address, peer.name, peer.identity))
+            self.exchange_hello(node, peer, Contact(peer.address, peer.name, peer.identity))
 
-    def meet(
+    def exchange_hello(
         self, node: Node, peer: Node, contact: Contact, dialling: Dialling | None = None
     ) -> None:
         """Send a hello for `peer` to validate, and schedule the response.
@@ -137,7 +137,9 @@ class PeerLinks:
         if verdict.status:
             self._fail(node, dialling, contact, verdict.status, verdict.reason)
             return
-        link = Link(next(self._numbers), End(node, node.life, dialling), End(peer, peer.life))
+        link = Link(
+            next(self._numbers), End(node, node.incarnation, dialling), End(peer, peer.incarnation)
+        )
         self._links[link.number] = link
         response = peer.core.peers.answer(verdict)
         if verdict.is_established:
@@ -214,7 +216,7 @@ class PeerLinks:
         """Deliver a frame that is never retransmitted, unless the link breaks first."""
 
         def arrive() -> None:
-            if end.is_over or not end.is_there:
+            if end.is_over or not end.is_alive:
                 return
             source, target = link.other(end).node.number, end.node.number
             is_clogged = self.network.is_clogged(source, target)
@@ -231,7 +233,7 @@ class PeerLinks:
         if link is None:
             return
         end = link.at(target)
-        if end.is_over or not end.is_there:
+        if end.is_over or not end.is_alive:
             return
         if _largest_message(frame.payload) > self.options.largest_messages.of_nodes:
             self.count("streams broken by large messages")
@@ -244,7 +246,7 @@ class PeerLinks:
     def damage(self, target: int, frame: PeerFrame, damaged: bytes) -> None:
         """Deliver the corrupt bytes `damaged` in place of a frame."""
         link = self._links.get(frame.link)
-        if link is not None and (end := link.at(target)).is_there and not end.is_over:
+        if link is not None and (end := link.at(target)).is_alive and not end.is_over:
             self._receive(link, end, damaged)
 
     def _receive(self, link: Link, end: End, payload: Payload) -> None:
@@ -280,16 +282,16 @@ class PeerLinks:
 
     def _notify_closed(self, link: Link, other: End, reason: str) -> None:
         """Notify the other side of a closed stream, if the network allows it."""
-        if other.stream is None or other.is_over or not other.is_there:
+        if other.stream is None or other.is_over or not other.is_alive:
             self._links.pop(link.number, None)
         elif self._is_up(link):
             error = StreamBroken(reason or "it has ended the stream")
             self.scheduler.after(self._delay(), lambda: self._lose(link, other, error))
         else:
-            self._notice_later(link, other)
+            self._detect_close_later(link, other)
 
     def _lose(self, link: Link, end: End, error: StreamBroken) -> None:
-        if end.is_there and not end.is_over:
+        if end.is_alive and not end.is_over:
             end.node.when_running(lambda: self._end(link, end, error))
 
     def links_changed(self) -> None:
@@ -297,17 +299,17 @@ class PeerLinks:
         for link in list(self._links.values()):
             if not self._is_up(link):
                 for end in (link.dialler, link.acceptor):
-                    self._notice_later(link, end)
-            if not link.dialler.is_there and not link.acceptor.is_there:
+                    self._detect_close_later(link, end)
+            if not link.dialler.is_alive and not link.acceptor.is_alive:
                 del self._links[link.number]
 
-    def _notice_later(self, link: Link, end: End) -> None:
-        if end.is_about_to_notice or end.is_over or end.stream is None or not end.is_there:
+    def _detect_close_later(self, link: Link, end: End) -> None:
+        if end.is_close_pending or end.is_over or end.stream is None or not end.is_alive:
             return
-        end.is_about_to_notice = True
+        end.is_close_pending = True
 
         def notice() -> None:
-            end.is_about_to_notice = False
+            end.is_close_pending = False
             if not self._is_up(link) or link.other(end).is_over:
                 self._lose(link, end, StreamBroken(LOST))
 
@@ -323,7 +325,7 @@ class PeerLinks:
     def _is_up(self, link: Link) -> bool:
         """Return whether both processes are running and frames pass in both directions."""
         one, other = link.dialler, link.acceptor
-        return one.is_there and other.is_there and self._connected(one.node, other.node)
+        return one.is_alive and other.is_alive and self._connected(one.node, other.node)
 
     def _delay(self) -> int:
         options = self.options

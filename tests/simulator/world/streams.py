@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from tests.simulator.world.scheduler import MILLISECOND, SECOND, Scheduler
 
 REPEAT_AFTER = 40 * MILLISECOND
-PATIENCE = 2 * SECOND
+STREAM_TIMEOUT = 2 * SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,10 +88,10 @@ class Stream:
         if frame.reset:
             self._break("the other side does not know the stream")
             return
-        arrived_there = [number for number in self._unconfirmed if number <= frame.received]
-        for number in arrived_there:
+        acknowledged = [number for number in self._unconfirmed if number <= frame.received]
+        for number in acknowledged:
             del self._unconfirmed[number]
-        if arrived_there:
+        if acknowledged:
             self.confirmed()
         if not frame.number:
             return
@@ -140,7 +140,7 @@ class Stream:
         if not self.is_open or not self._unconfirmed:
             return
         began, _ = next(iter(self._unconfirmed.values()))
-        if self.scheduler.now - began > PATIENCE:
+        if self.scheduler.now - began > STREAM_TIMEOUT:
             self._break("timed out waiting for an acknowledgement")
             return
         for number, (_, data) in self._unconfirmed.items():

@@ -28,13 +28,13 @@ def last(engine: SimulatedEngine) -> int:
 def crashed(seed: int, *, flush_starts: int, flush_ends: int, written: int) -> SimulatedEngine:
     """Return an engine that crashed after `written` batches and at most one flush."""
     engine = SimulatedEngine(random.Random(seed))
-    reach = 0
+    flush_position = 0
     for number in range(1, written + 1):
         engine.write(batch(number))
         if number == flush_starts:
-            reach = engine.start_flush()
+            flush_position = engine.start_flush()
         if number == flush_ends:
-            engine.finish_flush(reach)
+            engine.finish_flush(flush_position)
     engine.crash()
     return engine
 
@@ -118,7 +118,7 @@ def test_lost_files_leave_an_older_durable_state_or_none() -> None:
             engine.write(batch(number))
             engine.flush()
             if number == 2:
-                engine.remember()
+                engine.save_fallback_state()
         engine.lose()
         found.add(last(engine))
     assert found == {0, 2}
@@ -129,6 +129,6 @@ def test_engine_copy_has_durable_state_and_is_independent() -> None:
     engine.write(batch(1))
     engine.flush()
     engine.write(batch(2))
-    twin = engine.copy(random.Random(2))
+    clone = engine.copy(random.Random(2))
     engine.write(batch(3))
-    assert (last(twin), last(engine)) == (1, 3)
+    assert (last(clone), last(engine)) == (1, 3)

@@ -4,7 +4,7 @@ import random
 
 from tests.simulator.world.network import Network
 from tests.simulator.world.scheduler import MILLISECOND, SECOND, Scheduler
-from tests.simulator.world.streams import PATIENCE, Stream, StreamFrame
+from tests.simulator.world.streams import STREAM_TIMEOUT, Stream, StreamFrame
 
 LEFT, RIGHT = 1, 2
 
@@ -26,18 +26,18 @@ class Pair:
             duplication=duplication,
             reordering=reordering,
         )
-        self.got: dict[int, list[bytes]] = {LEFT: [], RIGHT: []}
+        self.received: dict[int, list[bytes]] = {LEFT: [], RIGHT: []}
         self.reasons: dict[int, list[str]] = {LEFT: [], RIGHT: []}
         self.ends = {LEFT: self.end(LEFT, RIGHT), RIGHT: self.end(RIGHT, LEFT)}
 
-    def end(self, here: int, there: int, accepted_at: int = 0) -> Stream:
+    def end(self, local: int, remote: int, accepted_at: int = 0) -> Stream:
         """Create one end of the stream."""
         return Stream(
             number=7,
             scheduler=self.scheduler,
-            transmit=lambda frame: self.network.send(here, there, frame),
-            deliver=self.got[here].append,
-            broken=self.reasons[here].append,
+            transmit=lambda frame: self.network.send(local, remote, frame),
+            deliver=self.received[local].append,
+            broken=self.reasons[local].append,
             accepted_at=accepted_at,
         )
 
@@ -54,12 +54,12 @@ def test_frames_on_faulty_network_arrive_once_and_in_order() -> None:
         pair.ends[RIGHT].send(frame)
         pair.run(2 * MILLISECOND)
     pair.run(2 * SECOND)
-    assert pair.got == {LEFT: frames, RIGHT: frames}
+    assert pair.received == {LEFT: frames, RIGHT: frames}
     assert pair.reasons == {LEFT: [], RIGHT: []}
 
 
 def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
-    for duration, is_open in ((PATIENCE // 2, True), (2 * PATIENCE, False)):
+    for duration, is_open in ((STREAM_TIMEOUT // 2, True), (2 * STREAM_TIMEOUT, False)):
         pair = Pair()
         pair.network.split((LEFT,), (RIGHT,))
         pair.ends[LEFT].send(b"x")
@@ -67,7 +67,7 @@ def test_a_short_partition_delays_and_a_long_one_breaks() -> None:
         pair.network.heal()
         pair.run(SECOND)
         assert pair.ends[LEFT].is_open is is_open
-        assert pair.got[RIGHT] == ([b"x"] if is_open else [])
+        assert pair.received[RIGHT] == ([b"x"] if is_open else [])
         assert pair.reasons[LEFT] == (
             [] if is_open else ["timed out waiting for an acknowledgement"]
         )
@@ -83,9 +83,9 @@ def test_closing_one_end_notifies_the_other() -> None:
 def test_an_empty_frame_is_confirmed_and_delivers_nothing() -> None:
     pair = Pair()
     pair.ends[LEFT].send(b"")
-    pair.run(2 * PATIENCE)
+    pair.run(2 * STREAM_TIMEOUT)
     assert pair.ends[LEFT].is_open
-    assert pair.got[RIGHT] == []
+    assert pair.received[RIGHT] == []
 
 
 def test_opener_stays_bound_to_first_responding_end() -> None:
@@ -100,8 +100,8 @@ def test_opener_stays_bound_to_first_responding_end() -> None:
     pair.ends[RIGHT] = new
     new.send(b"from the new process")
     pair.run(SECOND)
-    assert pair.got[LEFT] == [b"from the old process"]
+    assert pair.received[LEFT] == [b"from the old process"]
     assert pair.reasons[RIGHT] == ["the other side does not know the stream"]
     pair.ends[LEFT].send(b"to the old one")
     pair.run(SECOND)
-    assert pair.got[RIGHT] == [b"x"]
+    assert pair.received[RIGHT] == [b"x"]

@@ -89,14 +89,14 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._wake_at = 0
         self._paused = False
         self._suspended_at: int | None = None
-        self._missed = 0
+        self._suspended_time = 0
         """The microseconds spent suspended, which ``time`` does not count."""
         self._is_frozen = False
         self._frozen = 0
         """The microseconds spent frozen, which no clock counts."""
-        self._deaf = False
+        self._ignores_errors = False
         self._tasks: list[NumberedTask[Any]] = []
-        self._complaints: list[BaseException] = []
+        self._pending_errors: list[BaseException] = []
 
     # --- Lifecycle ---
 
@@ -114,16 +114,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._paused = False
         if self._suspended_at is not None:
             gap = self.scheduler.now - self._suspended_at
-            self._missed += gap
+            self._suspended_time += gap
             self._frozen += gap * self._is_frozen
             self._suspended_at = None
-        self._plan()
+        self._schedule_pass()
 
     def run_detached(self, scheduler: Scheduler) -> None:
         """Resume on a separate scheduler and ignore the errors that asyncio reports."""
         self.scheduler = scheduler
         self._wake_at = 0
-        self._deaf = True
+        self._ignores_errors = True
         self.resume()
 
     def run_inside(self, action: Callable[[], None]) -> None:
@@ -134,7 +134,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             action()
         finally:
             asyncio._set_running_loop(outer)
-            self._plan()
+            self._schedule_pass()
 
     def is_running(self) -> bool:
         """Return whether a pass is in progress."""
@@ -163,7 +163,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def _elapsed(self) -> int:
         """The simulated microseconds that the loop's clock has counted."""
         now = self.scheduler.now if self._suspended_at is None else self._suspended_at
-        return now - self._missed
+        return now - self._suspended_time
 
     def time(self) -> float:
         """Return the seconds of this loop's monotonic clock."""
@@ -179,7 +179,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         handle = asyncio.Handle(callback, args, self, context)
         self._ready.append(handle)
         if not self.is_running():
-            self._plan()
+            self._schedule_pass()
         return handle
 
     call_soon_threadsafe = call_soon
@@ -206,7 +206,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         instant = int((when - self._origin) / self._rate * SECOND) + 1
         heapq.heappush(self._timers, (instant, self._number(), handle))
         if not self.is_running():
-            self._plan()
+            self._schedule_pass()
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
@@ -218,7 +218,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     # --- Passes ---
 
-    def _plan(self) -> None:
+    def _schedule_pass(self) -> None:
         """Schedule the next pass."""
         if self._paused:
             return
@@ -226,7 +226,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         if self._ready:
             at = now + self._generator.randrange(1, PASS_MAX)
         elif self._timers:
-            at = max(now + 1, self._timers[0][0] + self._missed)
+            at = max(now + 1, self._timers[0][0] + self._suspended_time)
         else:
             return
         if not now < self._wake_at <= at:
@@ -236,7 +236,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     def _wake(self) -> None:
         if self.scheduler.now == self._wake_at and not self._paused:
             self._pass()
-            self._plan()
+            self._schedule_pass()
 
     def _pass(self) -> None:
         self.passes += 1
@@ -251,8 +251,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 handle = ready.popleft()
                 if not handle.cancelled():
                     handle._run()
-                if self._complaints:
-                    raise self._complaints.pop(0)
+                if self._pending_errors:
+                    raise self._pending_errors.pop(0)
         finally:
             asyncio._set_running_loop(None)
             sys.set_asyncgen_hooks(*hooks)
@@ -297,14 +297,14 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.failed.clear()
         return lost
 
-    def complain(self, error: BaseException) -> None:
+    def report_error(self, error: BaseException) -> None:
         """Raise `error` from the current pass after the running callback returns."""
-        self._complaints.append(error)
+        self._pending_errors.append(error)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Raise the error after the running callback returns, instead of logging it."""
-        if not self._deaf:
-            self.complain(context.get("exception") or RuntimeError(context["message"]))
+        if not self._ignores_errors:
+            self.report_error(context.get("exception") or RuntimeError(context["message"]))
 
 
 def _is_lost(future: asyncio.Future[Any]) -> bool:

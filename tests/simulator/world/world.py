@@ -33,7 +33,7 @@ class Observer(Protocol):
         """Called when the node has recovered its log and created its replica manager."""
         ...
 
-    def turned(self, node: "Node", effects: Effects) -> None:
+    def turn_finished(self, node: "Node", effects: Effects) -> None:
         """Called after a turn, before any of its effects are performed."""
         ...
 
@@ -103,5 +103,5 @@ class World:
         for record in records:
             if isinstance(record, EntriesAppended) and record.group == group:
                 for entry in record.entries:
-                    place = (entry.index, entry.term)
-                    self.times.appended.setdefault(place, self.scheduler.now)
+                    position = (entry.index, entry.term)
+                    self.times.appended.setdefault(position, self.scheduler.now)
