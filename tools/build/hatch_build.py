@@ -84,7 +84,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Delete the build directory."""
-        if hasattr(self, "_place"):
+        if hasattr(self, "_build_directory"):
             shutil.rmtree(self._build_directory)
 
 
