@@ -1,14 +1,16 @@
-"""Fixtures for the cluster that all non-destructive tests in a process share.
+"""Fixtures for earlier releases, and for the cluster that all non-destructive tests share.
 
-The cluster is empty at the start of each test. A test that kills, stops, fills or reconfigures
+That cluster is empty at the start of each test. A test that kills, stops, fills or reconfigures
 nodes, or needs server options, starts its own cluster with ``tests.kit.cluster``.
 """
 
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import pytest
 
 from kvorum import AsyncClient
+from tests.integration.released import RELEASES, Release, build_release
 from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell
@@ -47,3 +49,16 @@ async def kv(cluster: Cluster) -> AsyncIterator[AsyncClient]:
 def kvorum(cluster: Cluster, capsysbinary: pytest.CaptureFixture[bytes]) -> Shell:
     """Return a runner for CLI commands against the shared cluster."""
     return Shell(cluster.endpoints, capsysbinary)
+
+
+@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
+def release(request: pytest.FixtureRequest) -> Release:
+    """Run the test once for each earlier release."""
+    assert isinstance(request.param, Release)
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the release and return the directory of its modules."""
+    return build_release(release, tmp_path_factory.mktemp("release"))

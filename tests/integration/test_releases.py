@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.released import RELEASES, Release, build_release, wait_for_level
+from tests.integration.released import RELEASES, Release, wait_for_level
 from tests.kit.cluster import (
     Cluster,
     NodeProcess,
@@ -49,18 +49,6 @@ assert next(watch).item.value == next(watch).previous.value == kv.get("large").v
 puts = [Put(f"wide/{number}", "1") for number in range(128)]
 print(len(kv.txn(then=puts, otherwise=puts).results), flush=True)
 """
-
-
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
-def release(request: pytest.FixtureRequest) -> Release:
-    assert isinstance(request.param, Release)
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the release and return the directory of its modules."""
-    return build_release(release, tmp_path_factory.mktemp("release"))
 
 
 async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:

@@ -22,7 +22,7 @@ from kvorum_cli.exits import Exit
 from kvorum_server.types import FEATURE_LEVEL
 from tests.integration import upgrade_load
 from tests.integration.history import History, working
-from tests.integration.released import RELEASES, Release, build_release, raise_level, wait_for_level
+from tests.integration.released import RELEASES, Release, raise_level, wait_for_level
 from tests.integration.upgrade_load import ACCOUNTS, LARGE, number_in
 from tests.kit.cluster import (
     Cluster,
@@ -45,18 +45,6 @@ OPTIONS = (
     # The test chooses the leaders.
     *("--preferred-leader-wait-ms", "3600000"),
 )
-
-
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.version)
-def release(request: pytest.FixtureRequest) -> Release:
-    assert isinstance(request.param, Release)
-    return request.param
-
-
-@pytest.fixture(scope="module")
-def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the release and return the directory of its modules."""
-    return build_release(release, tmp_path_factory.mktemp("release"))
 
 
 class LoadProcess:
