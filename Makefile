@@ -1,9 +1,9 @@
-# `make up` and `make test` need nothing but git, make and Python >= 3.11: what they use is installed
-# into .venv first, and again only when pyproject.toml or requirements/dev.txt changed. `make up`
-# installs the server and compiles it as a wheel has it, again when its sources changed;
-# `make up KVORUM_COMPILE=0` runs the sources as they are. The others install what developers need.
+# `make up` and `make test` require only git, make and Python >= 3.11. They install their dependencies
+# into .venv, and reinstall them only when pyproject.toml or requirements/dev.txt changes. `make up`
+# installs the server and compiles it as for a wheel, and recompiles it when its sources change; `make
+# up KVORUM_COMPILE=0` runs it interpreted. The other targets install the development tools.
 #
-# `make check` never changes a file of the project; `make fix` and `make proto` do.
+# `make check` never changes a tracked file; `make fix` and `make proto` do.
 
 PYTHONS       := python3.13 python3.12 python3.11 python3
 # grpcio-tools 1.62.3 has no wheel for Python 3.13.
@@ -29,7 +29,7 @@ DOCS_READY    := $(DOCS_VENV)/.installed
 ETCD_CLIENTS  := build/etcd-clients
 SOURCES       := $(shell find client server cli proto -name '*.py')
 NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
-# Of tools/build/hatch_build.py, for a build without isolation.
+# The dependencies of tools/build/hatch_build.py, for a build without isolation.
 BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
 PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 
@@ -39,7 +39,8 @@ SEEDS     ?= 200
 
 .DEFAULT_GOAL := help
 
-# First of the pythons in $(1) whose version is at least 3.11 and below 3.$(2), with venv and pip.
+# Sets $$python to the first interpreter in $(1) that has venv and pip, and whose version is at least
+# 3.11 and below 3.$(2). Fails with the message $(3) if there is none.
 find_python = for python in $(1); do \
 	  "$$python" -c 'import ensurepip, sys, venv; sys.exit(not (3, 11) <= sys.version_info < (3, $(2)))' \
 	    2>/dev/null && break; \
@@ -81,8 +82,8 @@ $(PROTO_READY): requirements/proto.txt
 	@$(PROTO_VENV)/bin/python $(PIP_INSTALL) -r requirements/proto.txt
 	@touch $@
 
-# The dependencies of pyproject.toml, each in the oldest version that it allows, around a compiled
-# kvorum; what builds it and runs the tests is new. grpcio of that age has no wheel for Python 3.13.
+# Installs a compiled kvorum with the oldest version of each dependency that pyproject.toml allows. The
+# compiler and the test tools are current. The oldest grpcio has no wheel for Python 3.13.
 $(OLDEST_READY): pyproject.toml requirements/dev.txt tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call find_python,$(PROTO_PYTHONS),13,The oldest dependencies need a Python 3.11 or 3.12.); \
 	"$$python" -m venv $(OLDEST_VENV)
@@ -153,7 +154,7 @@ etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clien
 
 # mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
 .PHONY: compiled
-compiled: $(INSTALLED) $(BUILT) ## Run unit tests, scripts, contracts and seeds on the compiled core
+compiled: $(INSTALLED) $(BUILT) ## Run the unit, script, contract and simulator tests on the compiled core
 	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
 	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not interpreted" \
 	  --override-ini pythonpath="$(COMPILED) ." --ignore-glob '*/test_cli*' \
@@ -192,7 +193,7 @@ proto-check: $(PROTO_READY) ## Compare the protobuf modules with what 'make prot
 	$(PROTOC) --python_out="$$fresh" --pyi_out="$$fresh" $(PROTO_SOURCES) && \
 	for module in "$$fresh"/kvorum_proto/*_pb2.py*; do \
 	  cmp -s "$$module" "proto/kvorum_proto/$${module##*/}" || \
-	    { echo "proto/kvorum_proto/$${module##*/} is not what its .proto says: run 'make proto'." >&2; \
+	    { echo "proto/kvorum_proto/$${module##*/} does not match its .proto file: run 'make proto'." >&2; \
 	      exit 1; }; \
 	done
 
@@ -236,7 +237,7 @@ lock: ## Pin the newest versions that pyproject.toml allows in requirements/dev.
 	cp "$$fresh/dev.txt" requirements/dev.txt
 
 .PHONY: clean
-clean: ## Remove the virtual environments, caches and builds; the data of 'make up' stays
+clean: ## Remove the virtual environments, caches and builds; keep the data of 'make up'
 	@rm -rf $(VENV) $(PROTO_VENV) $(BENCH_VENV) $(OLDEST_VENV) $(WHEELS_VENV) $(DOCS_VENV) build dist \
 	  .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 	@find client server cli proto tests -name __pycache__ -type d -exec rm -rf {} +
