@@ -1,7 +1,7 @@
 # promtool test rules kvorum.rules.healthy.test.yml
 #
-# No alert may fire in these situations. For each alert, one of them must have series of all the
-# metrics that the alert reads. The query `ever` lists the alerts that have fired since the start.
+# No alert may fire in these scenarios. For each alert, at least one scenario must have series for all
+# the metrics that the alert reads. The query `ever` lists the alerts that have fired since the start.
 
 rule_files: [kvorum.rules.yml]
 evaluation_interval: 30s

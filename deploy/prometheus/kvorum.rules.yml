@@ -26,8 +26,8 @@ groups:
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le)
           (rate(kvorum_turn_duration_seconds_bucket[5m])))
-      # A group that no node reports any more counts as 0: for an hour, and then for as long as a
-      # node is down. The rule reads its own last result for that.
+      # A group that no node reports any more counts as leaderless (0) for an hour, and after that for
+      # as long as any node is down. To remember the group, the rule reads its own last result.
       - record: job_group:kvorum_group_has_leader:max
         expr: >-
           max by (job, group)
@@ -41,7 +41,7 @@ groups:
           - sum by (job) (job_group:kvorum_group_has_leader:max)
       - record: job_group:kvorum_group_spare_voters:min
         expr: min by (job, group) (kvorum_group_spare_voters)
-      # Without the instance, so that the series continues after a leader change.
+      # Omits the instance label, so that the series continues after a leader change.
       - record: job_group_peer:kvorum_replication_lag_entries:max
         expr: >-
           max by (job, group, peer)
@@ -131,8 +131,8 @@ groups:
             Leaders may change, and another failure may break the quorum.
           manual: docs/operate/troubleshooting.md#a-node-is-unreachable
       - alert: KvorumLeaderKeepsChanging
-        # A restart explains two elections: the node hands over its leadership and gets it back. Only
-        # two restarts per node are excused, so that a crash loop raises the alert.
+        # A restart causes two elections: the node transfers its leadership and later regains it. At
+        # most two restarts per node are subtracted, so that a crash loop still raises the alert.
         expr: >-
           max by (job) (changes(kvorum_group_term[1h]))
           - (2 * sum by (job) (clamp_max(changes(process_start_time_seconds{job=~"kvorum.*"}[1h]), 2))
@@ -201,8 +201,9 @@ groups:
             rejected. Free some space, or delete keys and run 'kvorum compact --keep 1 --reclaim'.
           manual: docs/operate/troubleshooting.md#the-disk-is-full
       - alert: KvorumDiskFilling
-        # Extrapolates only a lasting loss: that of several hours to a day, and that of an hour to
-        # two hours. A single import or backup is not a trend.
+        # Extrapolates only a sustained loss of free space. A loss over several hours is projected one
+        # day ahead, and a loss over one hour is projected two hours ahead. A single import or backup
+        # does not count as a trend.
         expr: >-
           kvorum_disk_free_bytes < 2 ^ 30
           or min_over_time(kvorum_disk_free_bytes[2h])
@@ -262,7 +263,7 @@ groups:
             'journalctl -u kvorum-backup', and run 'kvorum backup save FILE'.
           manual: docs/operate/monitoring.md#backups
       - alert: KvorumNoBackup
-        # A new or restored cluster gets the time for its first nightly backup.
+        # The delay gives a new or restored cluster time for its first nightly backup.
         expr: job:kvorum_group_backup_timestamp_seconds:min == 0
         for: 36h
         labels: {severity: warning}
