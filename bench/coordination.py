@@ -40,7 +40,7 @@ ROWS = (
 
 
 async def measure(testbed: Testbed, settings: Settings, log: Callable[[str], None]) -> list[Cell]:
-    """Measure every row whose operation starts with one of the operations in `settings`."""
+    """Run the benchmarks in `ROWS` whose operation name has a prefix in `settings.operations`."""
     found: list[Cell] = []
     for row in ROWS:
         if row.operation.startswith(settings.operations):

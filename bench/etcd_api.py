@@ -31,7 +31,10 @@ from tests.kit.cluster import Cluster
 from tests.kit.programs import find, missing
 
 OBJECTS = 50_000
-"""The default length of the list. A round of creation writes a tenth as many objects."""
+"""The default number of objects that the list benchmark reads.
+
+The create benchmark writes a tenth as many objects each time it runs.
+"""
 WARM_UP_OBJECTS = 200
 PAGE_OBJECTS = 500
 """The page size of kubectl and of client-go's pager."""
@@ -63,7 +66,11 @@ async def measure(
     objects: int,
     log: Callable[[str], None],
 ) -> list[ratios.Comparison]:
-    """Measure the `rows` whose programs are installed. `log` receives progress messages."""
+    """Compare kvorum with its baseline on each workload in `rows`.
+
+    A workload is skipped if a program that it needs is not installed. `log` receives progress
+    messages.
+    """
     direct = [row for row in rows if row.generator != "kubernetes"]
     comparisons = await grpc_serving.measure(directory, direct, settings, connections, log)
     kubernetes = [row for row in rows if row not in direct]
@@ -86,7 +93,10 @@ async def measure(
 
 
 async def _start(directory: Path, stack: AsyncExitStack) -> list["_Load"]:
-    """Start kvorum and etcd with an API server each, and return their loads in that order."""
+    """Start kvorum and etcd, each with a Kubernetes API server.
+
+    Return two load generators: the first for kvorum, the second for etcd.
+    """
     loads = []
     for store in KvorumSystem(Cluster(directory / "kvorum")), EtcdSystem(directory / "etcd"):
         own_directory = directory / store.name
@@ -103,7 +113,10 @@ async def _start(directory: Path, stack: AsyncExitStack) -> list["_Load"]:
 
 
 class _Load:
-    """Runs the Kubernetes rows. `servers` are the PIDs of the processes of `store`."""
+    """A load generator that creates and lists objects through a Kubernetes API server.
+
+    `store` is the API server's storage backend, and `servers` are the PIDs of that backend.
+    """
 
     def __init__(self, api: ApiClient, store: Endpoint, servers: Sequence[int]) -> None:
         self._api = api
@@ -112,7 +125,7 @@ class _Load:
         self._names = (f"object-{number:012}" for number in itertools.count())
 
     async def prepare(self, row: Row, objects: int) -> ratios.Run:
-        """Load the data or warm up, and return the function that runs one round of `row`."""
+        """Set up the workload `row`, and return a function that measures it once."""
         if row.operation == "list":
             await self._fill(objects)
             return partial(self._list, objects)
@@ -134,14 +147,12 @@ class _Load:
         return measurement_of(samples, Costs.until_now(self._servers) - before)
 
     async def _fill(self, count: int) -> None:
-        """Create one ConfigMap through the API server, and copy it in the store to get `count`.
-
-        All names have the same length, so replacing the name keeps the encoding valid.
-        """
+        """Create `count` ConfigMaps: one through the API server, the rest directly in storage."""
         first, store = next(self._names), self._store
         await self._api.call("POST", CONFIG_MAPS, config_map(first, VALUE))
         reply = await asyncio.to_thread(store.call, ETCD.get, field(1, KEY_PREFIX + first.encode()))
         value = RangeResponse.FromString(reply).kvs[0].value
+        # All names have the same length, so replacing the name keeps the protobuf value valid.
         puts = (
             field(1, KEY_PREFIX + name) + field(2, value.replace(first.encode(), name))
             for name in map(str.encode, itertools.islice(self._names, count - 1))
@@ -149,7 +160,10 @@ class _Load:
         await asyncio.to_thread(put_all, store, puts)
 
     async def _list(self, count: int) -> Measurement:
-        """List all `count` objects in pages. Each object is a sample with its page's latency."""
+        """List all `count` ConfigMaps in pages, and return the measurement.
+
+        Each object counts as one operation, whose latency is the time to fetch its page.
+        """
         samples, before = Samples(), Costs.until_now(self._servers)
         token = ""
         while True:

@@ -36,14 +36,16 @@ GRANTS_IN_FLIGHT = 256
 
 
 class EtcdConnection:
-    """An aetcd connection to the leader, which avoids an extra hop.
+    """A connection to etcd through the aetcd library.
 
-    aetcd accepts one host and port, but passes them to gRPC, which accepts an address list and uses
-    the first address until it fails.
+    `endpoints` is a comma-separated list of addresses, and the first is used until it fails. Put
+    the leader first to avoid an extra hop.
     """
 
     def __init__(self, endpoints: str, *, timeout_seconds: float = 30) -> None:
         self._aetcd = importlib.import_module("aetcd")
+        # aetcd accepts only one host and port, but joins them and passes the result to gRPC, which
+        # accepts an address list.
         host, _, port = f"ipv4:{endpoints}".rpartition(":")
         self._connect = partial(
             self._aetcd.Client, host=host, port=int(port), timeout=timeout_seconds

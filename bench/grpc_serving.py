@@ -27,9 +27,10 @@ WATCHES = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One workload. `generator` is h2load, go, sdk or kubernetes.
+    """One benchmark workload, shown as one row of the results table.
 
-    `cluster` and `baseline` name clusters. `api` is the API that is called on a kvorum cluster.
+    `generator` is the load generator: h2load, go, sdk or kubernetes. `cluster` names the cluster to
+    measure, and `baseline` the cluster to compare it with. `api` is the API to call on kvorum.
     """
 
     name: str
@@ -43,7 +44,8 @@ class Row:
 
     @property
     def programs(self) -> set[str]:
-        """The load generators and the baseline. The SDK cannot call etcd, so Go does."""
+        """The names of the load generators and the baseline server that this workload needs."""
+        # The SDK cannot call etcd, so the Go load generator measures etcd instead.
         needs_go = (self.generator, self.baseline) == ("sdk", "etcd")
         return {self.generator, self.baseline, *(["go"] if needs_go else [])}
 
@@ -92,7 +94,11 @@ async def measure(
     connections: int,
     log: Callable[[str], None],
 ) -> list[ratios.Comparison]:
-    """Measure the `rows` whose programs are installed. `log` receives progress messages."""
+    """Compare kvorum with its baseline on each workload in `rows`.
+
+    A workload is skipped if a program that it needs is not installed. `log` receives progress
+    messages.
+    """
     missing = {"h2load": h2load.missing(), "go": grpc_go.missing(), "etcd": EtcdSystem.missing()}
     for name, reason in missing.items():
         runnable = [row for row in rows if not reason or name not in row.programs]

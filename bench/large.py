@@ -3,8 +3,8 @@
 The phases run in this order, which keeps the disk use low:
 
 1. Load one node with all the data, and a control node with a tenth of it.
-2. Measure put and get latency on the two nodes in alternating rounds. The other node is paused with
-   SIGSTOP, so that its background work neither disturbs the round nor finishes before its own.
+2. Measure put and get latency on the two nodes in alternating rounds. The idle node is paused with
+   SIGSTOP, so that each node does its background work only while it is being measured.
 3. Count and list the keys, and restart the node after SIGTERM and after SIGKILL.
 4. Compact the history, which holds a second copy of each value, and reclaim its space.
 5. Add one or two replicas, as the free space allows, and remove them again.
@@ -37,7 +37,7 @@ GROUP = 1
 PREFIX = b"data/"
 LOAD_BATCH = 256
 PUTS_PER_SECOND = 100
-"""The rate of the writes that accompany a phase."""
+"""The rate of the background writes during compactions, catch-ups, backup and deletion."""
 WARM_UP_CALLS = 20
 TIMEOUT_SECONDS = 900.0
 POLL_SECONDS = 0.1
@@ -197,7 +197,7 @@ class _Run:
         self._report_disk(f"after compacting {what}")
 
     async def _replicate(self, kv: AsyncClient, nodes: int) -> None:
-        """Add voters one at a time, count the keys on each as the leader, and remove them."""
+        """Measure how new voters catch up, adding them one at a time, and then remove them."""
         added = []
         for number, addresses in enumerate(loopback(nodes - 1), start=2):
             arguments = ["--join", self._node.address, *OPTIONS]
@@ -208,6 +208,7 @@ class _Run:
                 await kv.add_member(node.name, node.address)
                 node.start()
                 await _wait_for_voters(kv, number, [self._node, *added])
+            # The leader serves reads, so `_count_on` makes the new node lead to check its copy.
             self._verify(await _count_on(kv, node), f"on {node.name}", self._keys)
             await _make_leader(kv, self._node)
             self._report_memory(f"of {node.name}", node)

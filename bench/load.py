@@ -76,7 +76,10 @@ class Coordination(Connection, Protocol):
         """Return one call per client that adds one to a shared counter."""
 
     async def lockers(self, names: Sequence[str], clients: int, /) -> "list[Call]":
-        """Return one call per lock name that acquires and releases it, using `clients` clients."""
+        """Return one function per lock in `names`. Each function acquires and releases its lock.
+
+        The functions are spread over `clients` clients.
+        """
 
     def watching(
         self, key: bytes, watches: int, clients: int, on_value: Callable[[bytes], None], /
@@ -344,10 +347,7 @@ async def _watch(connection: Coordination, job: Job, watches: int, clients: int)
 
 
 async def _renew_leases(connection: Coordination, job: Job, leases: int) -> Measurement:
-    """Measure lease renewal over two renewal periods.
-
-    One period is not enough, because a single message may renew all leases and fall outside it.
-    """
+    """Measure the cost of keeping `leases` leases alive for two renewal periods."""
     messages = Samples()
     lost: list[None] = []
 
@@ -356,6 +356,8 @@ async def _renew_leases(connection: Coordination, job: Job, leases: int) -> Meas
 
     async def work() -> Samples:
         messages.began_ns = array("q")
+        # A single message may renew all leases. If it is slightly late, a measurement of only one
+        # period would contain no renewal.
         await asyncio.sleep(2 * LEASE_TTL_SECONDS / RENEWALS_PER_TTL)
         messages.ended_ns = messages.began_ns[:]
         return messages

@@ -28,7 +28,10 @@ BAR_HEIGHT, BAR_STEP, NAMES_WIDTH, VALUE_WIDTH = 14, 21, 96, 52
 CHART_HEIGHT, SCALE_WIDTH, LABELS_WIDTH, LABEL_STEP = 220, 38, 88, 13
 USUAL_IN_FLIGHT = 256
 LATENCY_CHARTS_MAX = 2
-"""Only the first operations get latency curves, because the others are similar."""
+"""The maximum number of operation types, such as put and get, that get latency charts.
+
+Further types are omitted, because their charts look similar.
+"""
 STEPS = (1, 2, 5)
 """The ticks of a logarithmic scale within one power of ten."""
 

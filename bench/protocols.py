@@ -42,7 +42,7 @@ class Configuration:
     write_quorum: int = 0
 
     def cluster(self, directory: Path) -> Cluster:
-        """Return the cluster, not yet started."""
+        """Return an unstarted cluster with this node count, protocol and write quorum."""
         run_directory = directory / f"{self.protocol}-{self.nodes}-{self.write_quorum}"
         run_directory.mkdir()
         options = ["--replicas", str(self.nodes), "--consensus", self.protocol]
@@ -60,7 +60,10 @@ CONFIGURATIONS = (
 
 @dataclass(frozen=True, slots=True)
 class FollowerSpeed:
-    """Which followers run at full speed: `fast_count(followers)` of them; the others are slowed."""
+    """A benchmark setting for how many followers run at full speed while the rest are slowed.
+
+    `fast_count` maps the total number of followers to the number of fast ones.
+    """
 
     title: str
     fast_count: Callable[[int], int]

@@ -14,7 +14,7 @@ from tests.kit.cluster import Cluster
 async def measure(
     directory: Path, baseline: Path, settings: Settings, log: Callable[[str], None]
 ) -> list[ratios.Comparison]:
-    """Measure both revisions. `baseline` is the directory with the other revision's packages."""
+    """Benchmark the current kvorum code against the version in the directory `baseline`."""
     compiled = any(baseline.glob("kvorum_server/*/*.so"))
     log(f"baseline: {baseline}, {'compiled' if compiled else 'interpreted'}")
     # The load generator is part of kvorum_cli, and must be the current one for both revisions.

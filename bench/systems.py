@@ -21,7 +21,11 @@ from tests.kit.guarded import GuardedCluster
 
 ROOT = Path(__file__).resolve().parents[1]
 GO_RECIPES, SHORT_TIMEOUT = "etcd, Go recipes", "etcd, short timeout"
-"""The names of etcd's alternative clients, which ``etcd_client`` describes."""
+"""The display names of two variants of the etcd client.
+
+One implements the recipes of etcd's Go client, such as its lock. The other has a short request
+timeout.
+"""
 KVORUM_TLS = "kvorum with TLS"
 ALL_OPERATIONS: frozenset[str] = frozenset()
 """The ``operations`` of a system that supports all of them."""
@@ -135,13 +139,13 @@ class SameNodes:
         return self._system.processes
 
     async def start(self) -> None:
-        """Do nothing; the other system starts the servers."""
+        """Do nothing, because this object only borrows servers that are already running."""
 
     async def endpoints(self) -> str:
         return await self._system.endpoints()
 
     def end(self) -> None:
-        """Do nothing; the other system stops the servers."""
+        """Do nothing, because this object does not own the servers that it uses."""
 
 
 def supports(system: System, operation: str) -> bool:

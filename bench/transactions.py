@@ -26,7 +26,7 @@ from kvorum._transactions.transactions import Protocol, Transaction
 CLIENTS = 16
 PARTITIONS = 16
 MANY_KEYS, FEW_KEYS = 10_000, 10
-"""The key counts per partition."""
+"""The number of keys per partition that transactions choose from, for low and high contention."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +47,12 @@ class Case:
 
 
 def cases() -> list[Case]:
-    """Return all cases. With one partition both protocols are identical, so only one is used."""
+    """Return the benchmark cases: plain puts, and transactions with two- and three-phase commit."""
     return [Case(0, "2pc", MANY_KEYS)] + [
         Case(participants, protocol, keys)
         for keys in (MANY_KEYS, FEW_KEYS)
         for participants in (1, 2, 4)
+        # With one partition the two protocols are identical, so only the first is measured.
         for protocol in get_args(Protocol)[: 1 if participants == 1 else 2]
     ]
 
@@ -133,7 +134,7 @@ def _tags(group_of: Callable[[bytes], int], groups: Sequence[int]) -> dict[int, 
 
 
 def describe(case: Case) -> str:
-    """Describe the latest round of a case in one line."""
+    """Return one line with the parameters of `case` and its most recently measured throughput."""
     label = (
         f"{case.participants} partitions, {case.protocol}" if case.participants else "plain puts"
     )

@@ -1,9 +1,9 @@
-"""``python -m bench.turns``: measure each node's CPU time in the core for a put.
+"""``python -m bench.turns``: measure the CPU time that a put costs each node, excluding I/O.
 
 Three ``ReplicaManager`` instances run in one process with real engines, but without sockets, log
 files or threads: messages arrive, and writes become durable, without delay. The benchmark
-measures thread CPU time, which is insensitive to other load. A real node also spends time in its
-I/O shell.
+measures thread CPU time, which is insensitive to other load. A real node also spends time on
+network and log file I/O.
 
 ``--puts`` sets the number of puts per entry, and ``--profile`` prints a profile.
 """

@@ -6,8 +6,8 @@ Shells and many CI servers start background jobs with SIGINT and SIGQUIT ignored
 ignores SIGHUP. Child processes inherit that and cannot trap these signals in a shell, so signal
 tests would fail or hang. This module restores the signals.
 
-The full disk is a real, completely filled tmpfs, so that errors come from the kernel. ``/dev/full``
-would work for streams, but some machines lack it.
+The ``full_disk`` fixture provides a completely filled tmpfs, so that write errors come from the
+kernel. Tests of a failing standard output could use ``/dev/full``, but some machines lack it.
 """
 
 import asyncio
@@ -38,7 +38,10 @@ SLOW_PATHS = (
     "tests/simulator/test_cores.py",
     "tests/simulator/test_state_damage.py",
 )
-"""Integration tests that start their own nodes are slow as well."""
+"""The path prefixes of tests that are marked ``slow``.
+
+Integration tests are not listed here. They are marked if they start their own nodes.
+"""
 
 settings.register_profile("kvorum", deadline=None)
 settings.load_profile("kvorum")

@@ -80,7 +80,10 @@ async def run_campaign(
     run: Run,
     report_progress: Callable[[str], None],
 ) -> Evidence:
-    """Perform a run. Node misbehavior is reported in the evidence, not raised."""
+    """Run a cluster under client load, inject the faults in `run`, and check the results.
+
+    If nodes misbehave, the returned object lists the violations; no exception is raised.
+    """
     async with running_nodes(network, directory, run.settings) as nodes:
         injector = FaultInjector(network, nodes, client_hosts)
         violations: list[str] = []

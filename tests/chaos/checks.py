@@ -1,14 +1,15 @@
 """Consistency checks for the client histories of a chaos run.
 
-The history is checked per generation (see ``workload``). Each operation touches only one
-generation's keys, so a generation is one object, and linearizability can be checked per object
+Every few seconds, all clients move to a new set of keys, called a *generation*. Each operation
+touches only one generation's keys, so linearizability can be checked separately for each generation
 (Herlihy and Wing, 1990, theorem 1). The final state of each generation, read after all faults, is
-part of its history. Not every SDK call returns a revision, so the search ignores revisions.
+part of its history. Not every SDK call returns a revision, so this check ignores revisions.
 Separate checks, which are fast and give clearer errors, verify that:
 
 * no two writes share a revision, and later writes have higher revisions;
 * no read is *stale*, that is, older than a write acknowledged before the read began;
-* every acknowledged ledger value is present at the end.
+* every acknowledged write to a *ledger* key (a key that is written only once) is present at the
+  end.
 """
 
 from collections import defaultdict
@@ -93,7 +94,7 @@ def histories(records: Iterable[Record]) -> dict[int, list[Call]]:
 
 
 def acknowledged_in_ledger(records: Iterable[Record]) -> Iterator[Put]:
-    """Yield every acknowledged write to the ledger, the keys that are written only once."""
+    """Yield every acknowledged put to a ledger key. A ledger key is written only once."""
     for record in records:
         operation = record.operation
         if isinstance(operation, Put) and operation.key.startswith(LEDGER) and record.outcome:

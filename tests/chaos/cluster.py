@@ -54,7 +54,10 @@ class Settings:
         ]
 
     def agreement(self) -> list[str]:
-        """Return the consensus options, which the server and this harness both accept."""
+        """Return the command-line options that set the consensus protocol and the write quorum.
+
+        Both the server and the chaos test program accept these options.
+        """
         quorum = ["--write-quorum", str(self.write_quorum)] if self.write_quorum else []
         return ["--consensus", self.consensus, *quorum]
 
@@ -281,7 +284,10 @@ class ClientProcess:
 async def start_clients(
     network: Network, host: str, endpoints: str, history: Path, numbers: Sequence[int]
 ) -> ClientProcess:
-    """Start a client process. `numbers` are the first client number, the count and the seed."""
+    """Start a process on `host` that runs several clients.
+
+    `numbers` is (ID of the first client, number of clients, random seed).
+    """
     command = [*launcher(network.topology.namespace(host)), sys.executable]
     command += ["-m", "tests.chaos.clients", endpoints, str(history), *map(str, numbers)]
     process = await asyncio.create_subprocess_exec(

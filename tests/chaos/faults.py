@@ -88,7 +88,10 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class FullDisk:
-    """A full disk. Unless ``completely`` is set, some space below the node's reserve is free."""
+    """A fault that fills a node's disk.
+
+    Unless ``completely`` is set, 1 MiB stays free, which is less than the node requires.
+    """
 
     completely: bool
 
@@ -117,9 +120,10 @@ Fault = Partition | DegradedLinks | Kill | Pause | Restart | FullDisk | Replace 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledFault:
-    """A scheduled fault, with its start (in seconds since the load began) and duration.
+    """A fault with its start time (in seconds since the load began) and its duration.
 
-    ``choice`` selects among equivalent targets and partition sides.
+    ``choice`` is a random integer that settles the remaining details, such as which follower is
+    hit.
     """
 
     at_seconds: float

@@ -96,7 +96,8 @@ class NodeLog:
 
 
 def _nanoseconds(timestamp: str) -> int:
-    """
+    """Convert an ISO 8601 timestamp to nanoseconds since the Unix epoch.
+
     >>> _nanoseconds("1970-01-01T00:00:01.500000Z")
     1500000000
     """

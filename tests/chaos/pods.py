@@ -23,7 +23,10 @@ DOMAIN = "test.svc.cluster.local"
 SERVICE = f"kvorum.{DOMAIN}"
 DNS_ADDRESS, MAC = "10.82.0.1", "02:00:00:00:00:01"
 WITH_RESOLVER = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-"""``ip netns exec`` gives each command a private mount namespace, so this mount stays local."""
+"""A shell script that mounts the file ``$0`` over /etc/resolv.conf and then runs a command.
+
+Run it under ``ip netns exec``, which hides the mount from the rest of the machine.
+"""
 
 
 class Pods:
@@ -41,7 +44,7 @@ class Pods:
         self.names = DnsServer(DNS_ADDRESS, 53)
 
     def make(self) -> None:
-        """Create the bridge and sinkhole namespaces, and start the DNS server on the bridge."""
+        """Create the network that the pods share, and start its DNS server."""
         domains = f"search {DOMAIN} svc.cluster.local cluster.local\noptions ndots:5\n"
         self._resolver.write_text(f"nameserver {DNS_ADDRESS}\n{domains}")
         command(["ip", "netns", "add", self._bridge])

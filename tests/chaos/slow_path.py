@@ -1,7 +1,9 @@
-"""The slow path: a process in the hub that delays, drops and duplicates packets.
+"""The slow path: a process that delays, drops and duplicates packets between test hosts.
 
-``python -m tests.chaos.slow_path SEED`` creates a TUN device, to which the hub routes degraded
-directions. Each packet is written back to the kernel at its arrival time and forwarded from there.
+``python -m tests.chaos.slow_path SEED`` runs in the *hub*, the network namespace that forwards all
+traffic between the hosts. The process creates a TUN device. To degrade a *direction*, which is a
+(source, target) pair of hosts, the hub routes its packets to that device. After its delay, each
+packet is written back to the kernel, which forwards it.
 
 Standard input carries one JSON table of link qualities per line, such as ``{"10.1.2.3 10.1.2.4":
 {"delay_ms": 40, ...}}``. Each table replaces the previous one and is acknowledged with a line.
@@ -82,7 +84,10 @@ def direction_of(packet: bytes) -> str:
 
 
 async def serve(seed: int) -> None:
-    """Apply tables from standard input until it is closed."""
+    """Delay, drop and duplicate packets until standard input is closed.
+
+    Each input line is a JSON object that sets the delay and the other faults between hosts.
+    """
     slow_path = SlowPath(open_device(), seed)
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):

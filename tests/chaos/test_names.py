@@ -15,7 +15,10 @@ from tests.kit.shell import KVORUM
 
 NODES = ("n1", "n2", "n3")
 WITH_RESOLVER = 'mount --bind "$0" /etc/resolv.conf && exec "$@"'
-"""``ip netns exec`` gives each command a private mount namespace, so this mount stays local."""
+"""A shell script that mounts the file ``$0`` over /etc/resolv.conf and then runs a command.
+
+Run it under ``ip netns exec``, which hides the mount from the rest of the machine.
+"""
 BY_NAME = (*KVORUM, "--timeout", "20", "--endpoints", "srv:///_kvorum._tcp.kvorum.internal")
 
 

@@ -98,7 +98,7 @@ class StatefulSet:
         await eventually(are_connected, f"{', '.join(names)} are connected to all other nodes")
 
     async def await_recovery(self) -> None:
-        """Wait until all nodes are connected and the client has reached each one as leader."""
+        """Wait until all nodes are connected. Then make each the leader in turn and write a key."""
         await self.connected(*NODES)
         for name in NODES:
             await self.request(f"lead {name}")
@@ -127,7 +127,7 @@ def stateful_set(tmp_path: Path) -> Iterator[StatefulSet]:
 
 
 async def begin(stateful_set: StatefulSet) -> None:
-    """Publish the nodes after their first lookups have failed, and connect a client."""
+    """Add the nodes to DNS after their first lookups have failed, and connect a client."""
     await stateful_set.await_queries(NODES[0])
     for name in NODES:
         stateful_set.pods.publish(name)

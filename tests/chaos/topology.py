@@ -93,7 +93,7 @@ class Topology:
         ]
 
     def hub_setup(self) -> list[str]:
-        """Return ``ip`` batch lines that configure the hub."""
+        """Return ``ip`` batch lines that set up the namespace that routes between the hosts."""
         hub = self._number(HUB_NUMBER)
         lines = ["link set lo up"]
         for host in self.hosts:
@@ -116,14 +116,14 @@ class Topology:
         ]
 
     def slow_path_setup(self) -> list[str]:
-        """Return ``ip`` batch lines that route the hub to the TUN device of ``slow_path``."""
+        """Return ``ip`` batch lines for a route to the process that delays and drops packets."""
         return [
             f"link set {SLOW_DEVICE} up",
             f"route add default dev {SLOW_DEVICE} table {SLOW_TABLE}",
         ]
 
     def changes(self, before: NetworkFaults, after: NetworkFaults) -> list[str]:
-        """Return ``ip`` batch lines that change the hub's rules from `before` to `after`."""
+        """Return ``ip`` batch lines that replace the network faults `before` with `after`."""
         lines = []
         for action, cuts in (("del", before.cuts - after.cuts), ("add", after.cuts - before.cuts)):
             lines += [f"rule {action} {self._cut(direction)}" for direction in sorted(cuts)]
@@ -139,11 +139,13 @@ class Topology:
         return f"pref {CUT_PREFERENCE} from {source} to {target} blackhole"
 
     def _slow_path_rule(self, direction: Direction) -> str:
-        """Return the rule that routes `direction` through the slow path.
+        """Return a routing rule that diverts packets to the process that delays and drops them.
 
-        It matches only the host's own interface, so that forwarded packets do not loop back.
+        `direction` is the (source host, target host) pair whose packets are diverted.
         """
         source, target = map(self.address, direction)
+        # Match only packets from the host's own interface. Otherwise, packets that return from the
+        # slow path would be diverted again.
         rule = f"pref {SLOW_PREFERENCE} from {source} to {target} iif to-{direction[0]}"
         return f"{rule} lookup {SLOW_TABLE}"
 

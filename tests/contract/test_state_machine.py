@@ -44,7 +44,7 @@ SPACE = 3
 
 @dataclass(frozen=True)
 class Kind:
-    """A state machine factory, command batches to apply, and a query for the result."""
+    """One type of state machine under test, with sample commands and a query for their result."""
 
     make: Callable[[Overlay], StateMachine]
     batches: tuple[tuple[Submission, ...], ...]

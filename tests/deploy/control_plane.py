@@ -134,7 +134,7 @@ class Kubelet:
                     await task
 
     async def refresh(self) -> None:
-        """Bring the states of all pods in line with the sets of failures."""
+        """Update all pods after a change to ``unready``, ``crashing`` or ``unreachable``."""
         for pod in (await self._api.call("GET", self.path))["items"]:
             await self._sync(pod)
 

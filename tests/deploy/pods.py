@@ -97,14 +97,17 @@ class Pods:
         return AsyncClient(endpoints, timeout=WAIT_TIMEOUT_SECONDS, tls=TLS(*self._client_files()))
 
     def run_cli(self, *arguments: str) -> None:
-        """Run `kvorum` with the variables of kvorum-0, and assert that it succeeds."""
+        """Run `kvorum` with the environment variables of the pod kvorum-0, and assert success."""
         variables = environment_of(self._container("kvorum-0"), "kvorum-0")
         settings = [f"{name}={value}" for name, value in variables.items()]
         timeout = f"--timeout={WAIT_TIMEOUT_SECONDS}"
         run("env", *settings, sys.executable, "-m", "kvorum", timeout, *arguments)
 
     async def status_of(self, host: str, path: str) -> int:
-        """Request `path` over verified HTTPS with the administrator's certificate."""
+        """Return the HTTP status of a GET of `path`, sent with the administrator's certificate.
+
+        The server's certificate is verified.
+        """
         ca, certificate, key = self._client_files()
         context = ssl.create_default_context(cafile=ca)
         context.load_cert_chain(certificate, key)

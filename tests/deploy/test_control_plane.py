@@ -61,7 +61,7 @@ class Script:
 
 
 class Installation:
-    """The manifests in one namespace, whose pods run on the machines of the pool with its name."""
+    """One installation of kvorum's manifests, with its own Kubernetes namespace and machines."""
 
     def __init__(self, plane: ControlPlane, api: ApiClient, directory: Path) -> None:
         self.namespace = f"test-{next(_numbers)}"
@@ -212,7 +212,10 @@ async def test_upgrade_repairs_crashing_pod_first(kvorum: Installation) -> None:
 
 
 async def test_upgrade_without_quorum_evicts_only_stopped_pods(kvorum: Installation) -> None:
-    """The pods that still run are not ready, so the budget would allow their eviction."""
+    """The script must not evict running pods, even if the PodDisruptionBudget allows it.
+
+    The budget allows it here because those pods are not ready.
+    """
     await kvorum.start()
     kvorum.kubelet.crashing.add("kvorum-1")
     kvorum.kubelet.unready.update(PODS)
@@ -242,7 +245,10 @@ async def test_upgrade_waits_for_min_ready_seconds_and_the_budget(kvorum: Instal
 async def test_statefulset_of_previous_release_is_rejected_until_applied(
     kvorum: Installation,
 ) -> None:
-    """The manifests of release 0.2 had the default update strategy."""
+    """``upgrade.sh`` rejects the RollingUpdate strategy, which release 0.2 used.
+
+    Applying the current manifests changes the strategy, so that the script can run.
+    """
     async with kvorum.upgrade() as script:
         await script.exits("upgrade.sh: cannot read the StatefulSet kvorum", 1)
     await kvorum.start(updateStrategy=None)
@@ -257,7 +263,10 @@ async def test_statefulset_of_previous_release_is_rejected_until_applied(
 async def test_certificates_script_does_not_replace_the_ca_of_a_secret(
     kvorum: Installation,
 ) -> None:
-    """The script runs in a directory other than that of the first run."""
+    """The Secret exists, but its CA key is not in the working directory.
+
+    The script must fail, because a new CA would lock out all clients.
+    """
     secrets = f"/api/v1/namespaces/{kvorum.namespace}/secrets"
     await kvorum.api.call("POST", secrets, {"metadata": {"name": "kvorum-tls"}})
     async with kvorum.run(KUBERNETES / "certificates.sh", "3", kvorum.namespace) as script:

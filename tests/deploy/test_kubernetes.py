@@ -90,7 +90,7 @@ def test_resources_refer_to_each_other_consistently(resources: dict[tuple[str, s
 
 
 def make_secret(directory: Path, context_namespace: str, *arguments: str) -> Any:
-    """Return the Secret that ``certificates.sh`` prints while the API server is unreachable."""
+    """Run ``certificates.sh`` without a Kubernetes cluster, and return the printed Secret."""
     need("kubectl")
     config = {
         "clusters": [{"name": "test", "cluster": {"server": f"http://{UNREACHABLE}"}}],

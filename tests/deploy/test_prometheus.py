@@ -315,7 +315,10 @@ async def missing_series(prometheus: Prometheus) -> set[str]:
 
 
 async def assert_all_is_measured(prometheus: Prometheus) -> None:
-    """Wait until all panels have data and all series of the promtool tests exist."""
+    """Wait until Prometheus has data for every dashboard query.
+
+    Prometheus must also have scraped every series that the promtool tests use as input.
+    """
     expressions, missing = set(dashboard_expressions()), set()
 
     async def is_measured() -> bool:

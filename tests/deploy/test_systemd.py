@@ -170,7 +170,10 @@ def environment() -> dict[str, str]:
 
 
 def sandbox(machine: Path) -> Sequence[str | Path]:
-    """Return the prefix of a command that sees the directories of `machine`."""
+    """Return arguments to put before a command to run it in a private mount namespace.
+
+    There, /var/lib comes from the directory `machine`, and kvorum is installed under /opt.
+    """
     return [
         *("unshare", "--mount", "--propagation", "private"),
         *("sh", "-ec", SANDBOX, "sh", machine / "var/lib", sys.prefix, ROOT, sys.base_prefix),

@@ -9,7 +9,10 @@ import pytest
 
 PACKAGES = Path(__file__).resolve().parents[2] / "build" / "etcd-clients"
 SYSTEM_PYTHON = "/usr/bin/python3"
-"""The interpreter for which the packages are installed. Every user can run it."""
+"""The Python interpreter that runs Patroni, which ``make etcd-clients`` installs for it.
+
+Patroni runs under an unprivileged OS account, which must be able to execute this file.
+"""
 
 
 def require_packages() -> Path:

@@ -306,7 +306,10 @@ async def test_config_map_of_one_mebibyte_is_stored_updated_and_listed(
 
 
 async def consistent_reads(api: ApiClient) -> dict[str, float]:
-    """Return the counts of consistent Secret lists, by the value of the label ``fallback``."""
+    """Return the API server's metric for successful consistent reads of Secrets.
+
+    The result maps the metric's ``fallback`` label, "true" or "false", to the number of reads.
+    """
     name = "apiserver_watch_cache_consistent_read_total"
     async with api.session.get("/metrics") as response:
         lines = [line for line in (await response.text()).splitlines() if line.startswith(name)]

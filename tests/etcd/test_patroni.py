@@ -111,7 +111,10 @@ class Member:
 
 
 class Database:
-    """The members. Every wait checks that at most one of them is a primary."""
+    """A PostgreSQL cluster managed by Patroni.
+
+    While :meth:`wait_until` polls, it also asserts that there is at most one primary.
+    """
 
     def __init__(self, members: list[Member], http: aiohttp.ClientSession) -> None:
         self.members = members

@@ -1,4 +1,8 @@
-"""etcd's Watch service on several nodes: followers, relays, faults, permissions, old releases."""
+"""Tests of etcd's Watch service on a kvorum cluster of several nodes.
+
+They cover watches on followers, faults, permissions and old releases. They also cover nodes that
+have no replica of the watched keys and must forward events from another node.
+"""
 
 import asyncio
 import contextlib
@@ -64,8 +68,10 @@ async def write_forever(kv: AsyncClient, prefix: bytes = b"") -> None:
 
 
 async def follow(client: WatchClient, changes: list[tuple[int, bytes]], first: int) -> None:
-    """Read events up to one progress response. Check that every response has whole revisions, and
-    that the progress is exactly that of the events. `first` is the watch's first revision.
+    """Request a progress notification, and append events to `changes` until it arrives.
+
+    Assert that `changes` then covers exactly the revisions from `first` to the notification's
+    revision, and that no revision was split across responses.
     """
     await client.request_progress()
     while (response := await client.read()).watch_id != NO_WATCH:

@@ -65,7 +65,7 @@ class Grpcio:
     def call(
         self, address: str, request: Message, *, cancel_after: int = 0, gzip: bool = False
     ) -> Outcome:
-        """See ``GrpcClient``."""
+        """Send `request` with grpcio. Cancel after `cancel_after` responses, unless that is 0."""
         if address not in self._channels:
             self._channels[address] = self._resources.enter_context(grpc.insecure_channel(address))
         method, outcome = method_of(request), Outcome()
@@ -104,7 +104,10 @@ class Grpcurl:
     def call(
         self, address: str, request: Message, *, cancel_after: int = 0, gzip: bool = False
     ) -> Outcome:
-        """See ``GrpcClient``. A call is cancelled by ending the process, as with Ctrl-C."""
+        """Send `request` with grpcurl. Cancel after `cancel_after` responses, unless that is 0.
+
+        Cancelling terminates the grpcurl process, as Ctrl-C would.
+        """
         assert not gzip
         command = ["grpcurl", *self._flags, "-v", "-max-time", str(WAIT_TIMEOUT_SECONDS), "-d", "@"]
         command += [address, f"{STORE.full_name}/{method_of(request).name}"]
@@ -174,7 +177,7 @@ class GrpcJs:
     def call(
         self, address: str, request: Message, *, cancel_after: int = 0, gzip: bool = False
     ) -> Outcome:
-        """See ``GrpcClient``."""
+        """Send `request` with Node.js. Cancel after `cancel_after` responses, unless that is 0."""
         order = {
             "address": address,
             "method": method_of(request).name,

@@ -52,7 +52,7 @@ def build_release(release: Release, directory: Path) -> Path:
 
 
 async def raise_level(cluster: Cluster, level: int) -> None:
-    """Raise the feature level as soon as all members have reported that they support it."""
+    """Raise the cluster's feature level (format version) once all members support `level`."""
     async with cluster.client() as kv:
 
         async def is_supported() -> bool:

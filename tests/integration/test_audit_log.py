@@ -99,7 +99,10 @@ async def test_store_calls_have_the_address_of_each_caller(tmp_path: Path) -> No
 
 
 async def test_store_call_below_the_origin_level_has_no_origin(tmp_path: Path) -> None:
-    """An older node would reject the command for its unknown field."""
+    """The audit log's "via" field appears only from the feature level ``ORIGIN_LEVEL`` on.
+
+    Below that level, older nodes may be present, and they reject commands that carry this data.
+    """
     audit = Audit(tmp_path)
     options = (*audit.options, "--initial-level", str(ORIGIN_LEVEL - 1))
     async with (

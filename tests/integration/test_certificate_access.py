@@ -1,4 +1,8 @@
-"""Certificates on a real cluster: SAN users, revocation, removed nodes and plaintext members."""
+"""Tests of certificate authentication on a real cluster.
+
+They cover users identified by a certificate's subject alternative name, revoked certificates, the
+certificates of removed nodes, and members that do not use TLS.
+"""
 
 import asyncio
 import json

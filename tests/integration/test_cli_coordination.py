@@ -109,7 +109,10 @@ def test_revoking_the_lease_stops_the_lock_holder(kvorum: Shell, cluster: Cluste
 
 @pytest.mark.slow
 def test_holder_paused_beyond_its_ttl_loses_the_lock(cluster: Cluster) -> None:
-    """The command is killed during the pause, so its exit code is not passed on."""
+    """A watchdog process kills the child command while ``kvorum lock`` is paused.
+
+    After resuming, ``kvorum lock`` must report the lost lock instead of the child's exit code.
+    """
     with started(cluster.endpoints, "lock", "asleep", "--ttl", "1", "--", *SLEEPER) as holder:
         line_of(holder)
         holder.send_signal(signal.SIGSTOP)

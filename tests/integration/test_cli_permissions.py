@@ -50,7 +50,9 @@ UNRESTRICTED = (
     "whoami",
     "auth status",
 )
-"""Commands that need no permission. Lease access depends on the owner, and lease 1 does not exist.
+"""CLI commands that need no permission.
+
+The lease commands use a nonexistent lease ID, because access to a real lease depends on its owner.
 """
 
 CAPABILITY_COMMANDS = (

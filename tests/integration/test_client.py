@@ -194,7 +194,7 @@ def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:
     lock = kv.lock("loops", ttl=5)
 
     async def leave(key: str) -> None:
-        """Return with many calls still in flight."""
+        """Start ten puts and return without awaiting them, so that they are still in flight."""
         done = await kv.put(key, "x")
         await anext(kv.watch(key, from_revision=done.revision))
         for _ in range(10):
@@ -209,7 +209,7 @@ def test_client_works_after_its_event_loop_is_closed(cluster: Cluster) -> None:
         asyncio.run(anext(watch))
 
     async def wait_for_renewal() -> None:
-        """Wait until the lock is renewed on the new event loop."""
+        """Wait until the client renews the lock, which it acquired on an event loop now closed."""
         await leave("loops/2")
         before = lock.remaining
 

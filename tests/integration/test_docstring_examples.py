@@ -93,7 +93,7 @@ ADMINISTRATION = {
     for mixin in (BackupMethods, ClusterMethods, MemberMethods, UserMethods)
     for name in vars(mixin)
 }
-"""The methods that require more permissions than those for one namespace."""
+"""The names of the methods that a user cannot call with access to only one namespace."""
 NAMESPACED = [
     (qualname, code)
     for qualname, code in EXAMPLES
@@ -108,7 +108,7 @@ NEW_NODE = "10.0.0.4:7400"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Run one cluster for all examples, with several partitions so that they are covered too."""
+    """Yield the cluster that all examples share. It has four partitions to test routing too."""
     options = ["--partitions", "4"]
     with reusable_cluster(tmp_path_factory.mktemp("examples"), options=options) as cluster:
         yield cluster
@@ -204,7 +204,7 @@ async def test_auth_examples_run_for_an_administrator(guarded: GuardedCluster) -
 
 def test_examples_are_found_in_both_forms() -> None:
     def documented() -> None:
-        """Something.
+        """A sample docstring with two examples, as input for the parser under test.
 
         Example::
 
@@ -212,7 +212,7 @@ def test_examples_are_found_in_both_forms() -> None:
 
             kv.get("a")
 
-        More text.
+        This sentence separates the examples and belongs to neither.
 
         Example::
 

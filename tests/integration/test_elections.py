@@ -1,4 +1,7 @@
-"""Leader elections and group membership (parties) on real nodes."""
+"""Tests of the client library's elections and parties, on real nodes.
+
+A party is a named set of live clients that any client can list.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -143,7 +146,7 @@ def names(members: tuple[Participant, ...]) -> list[str]:
 
 
 async def until(party: AsyncIterator[tuple[Participant, ...]], wanted: list[str]) -> None:
-    """Observe `party` until its members are exactly `wanted`."""
+    """Read member lists from `party` until the names in one are exactly `wanted`."""
     async for members in party:
         if names(members) == wanted:
             return

@@ -24,7 +24,10 @@ with kvorum.Client(os.environ["KVORUM_ENDPOINTS"]) as kv:
         kv.revoke_lease(lease.id)
 signal.pause()
 '"""
-"""A command that loses the lock under which it runs."""
+"""A shell command that revokes all leases and then waits.
+
+When ``kvorum lock`` runs this command, the lock is lost, because its lease is revoked too.
+"""
 
 CASES = [
     (Exit.OK, "put key value"),

@@ -22,7 +22,10 @@ CLIENTS = 8
 
 @contextlib.asynccontextmanager
 async def load(cluster: Cluster, history: History) -> AsyncIterator[None]:
-    """Run clients during the block, and for 200 operations before and after it."""
+    """Run client load while the ``async with`` block executes.
+
+    The clients complete 200 operations before the block starts, and another 200 after it ends.
+    """
     stop = asyncio.Event()
 
     async def progress(operations: int) -> None:

@@ -76,7 +76,7 @@ class Writers:
             self.errors.append(error)
 
     async def advance(self) -> None:
-        """Wait until every loop has made more calls."""
+        """Wait until every writer task has completed at least three more increments."""
         before = list(self.counts)
 
         async def has_advanced() -> bool:

@@ -1,4 +1,8 @@
-"""The user that a client acts as while auth is enabled, and passwords and signing keys change."""
+"""Tests of which user a client is authenticated as.
+
+They cover enabling auth on a running cluster, changing a password, and rotating the key that signs
+tokens.
+"""
 
 import asyncio
 import contextlib

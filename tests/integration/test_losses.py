@@ -51,7 +51,7 @@ def clock() -> Clock:
 
 @pytest.fixture
 def sleeper(cluster: Cluster, clock: Clock) -> AsyncClient:
-    """Return a client that uses the adjustable clock."""
+    """Return a client that reads the time from `clock`, so that a test can simulate a pause."""
 
     class Sleeper(AsyncClient):
         _environment = Environment(clock=clock)
@@ -113,7 +113,10 @@ def test_stopped_process_detects_its_lost_lock(cluster: Cluster) -> None:
 async def test_releasing_a_lost_lock_does_not_affect_the_next_holder(
     cluster: Cluster, kv: AsyncClient, clock: Clock
 ) -> None:
-    """Two nested functions use the same lock, each through its own object."""
+    """Task A loses a reentrant lock that it has entered twice, and task B then acquires it.
+
+    B uses one of A's lock objects, and must still hold the lock after A leaves its blocks.
+    """
 
     async with cluster.client() as other_client:
         outer, inner = (kv.lock("shared", ttl=TTL, reentrant=True) for _ in range(2))

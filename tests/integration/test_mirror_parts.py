@@ -1,4 +1,7 @@
-"""The parts of ``kvorum mirror`` between two kvorum clusters, with both protocols."""
+"""Tests of the classes behind ``kvorum mirror``, which copies keys between clusters.
+
+Both sides are kvorum clusters, accessed through kvorum's own API or through the etcd API.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -35,11 +38,14 @@ ALL = Scope()
 
 
 class Done(Exception):
-    """Ends the background tasks of a task group."""
+    """An exception that a test raises inside a task group to cancel the group's tasks."""
 
 
 class StalledTasks(asyncio.TaskGroup):
-    """Never runs its tasks, like a watch that is far behind."""
+    """A task group that discards its tasks instead of running them.
+
+    A test uses it to keep the mirror's background watch from seeing any write.
+    """
 
     def create_task(self, coro: Any, **options: Any) -> Any:
         coro.close()

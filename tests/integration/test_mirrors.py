@@ -1,4 +1,8 @@
-"""The building blocks of recipes: contenders, mirrors of their keys, and wait timeouts."""
+"""Tests of the classes from which the client library builds locks and elections.
+
+A ``Contender`` is a client's entry in a wait queue. A ``Mirror`` is an in-memory copy of a key
+range. Wait timeouts are tested here too.
+"""
 
 import asyncio
 from collections.abc import Iterator

@@ -49,7 +49,10 @@ async def all_are_connected(kv: AsyncClient) -> bool:
 
 
 async def last_step(cluster: Cluster, tls: TLS) -> bytes | None:
-    """Wait until all nodes are connected, and return the value of the key ``step``."""
+    """Wait until all nodes are connected, and return the value of the key ``step``.
+
+    The test writes this key to record its progress.
+    """
     async with AsyncClient(cluster.endpoints, tls=tls, timeout=WAIT_TIMEOUT_SECONDS) as kv:
         await eventually(partial(all_are_connected, kv), "all nodes are connected")
         item = await kv.get("step")

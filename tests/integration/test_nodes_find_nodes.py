@@ -143,7 +143,7 @@ async def test_discovery_joins_a_running_cluster(tmp_path: Path) -> None:
 
 
 async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: Path) -> None:
-    """This is common in containers. The advertised address holds until an operator moves it."""
+    """This is common in containers. The test also changes the address with ``move_member``."""
 
     cluster = Cluster(tmp_path)
     reached = cluster.initial.replace("127.0.0.1", "localhost")

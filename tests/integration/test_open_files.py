@@ -49,7 +49,10 @@ def held() -> Iterator[contextlib.ExitStack]:
 
 
 def limited(count: int, option: str) -> list[Location]:
-    """Return places for nodes that start after ``ulimit`` has run with `option`."""
+    """Return addresses and launch commands for `count` nodes that run under ``ulimit``.
+
+    `option` is the ``ulimit`` flag that selects which limit to lower.
+    """
     launcher = ("sh", "-c", f'ulimit {option} {LIMIT}; exec "$@"', "sh")
     return [Location(location.address, launcher) for location in loopback(count)]
 

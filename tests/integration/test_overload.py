@@ -52,7 +52,7 @@ async def settled(cluster: Cluster) -> dict[int, int]:
 
 
 async def flood(kv: AsyncClient, number: int, stop: asyncio.Event) -> None:
-    """Send large puts and full counts, with far more in flight than the node's limit."""
+    """Overload the node with concurrent large puts and counts of all keys, until `stop` is set."""
 
     async def forever(worker: int) -> None:
         while not stop.is_set():

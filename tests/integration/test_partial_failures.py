@@ -1,4 +1,7 @@
-"""Calls that go to several partitions, of which one is down or has ended a lease."""
+"""Tests of calls that involve several partitions and fail in only one of them.
+
+Either that partition is down, or its copy of a lease has expired while the other copies are alive.
+"""
 
 from collections.abc import AsyncIterator, Iterator
 
@@ -29,7 +32,10 @@ async def key_in_each_group(kv: AsyncClient) -> dict[int, str]:
 
 
 async def end_in_group(kv: AsyncClient, lease: int, group: int) -> None:
-    """End `lease` in one partition, as its expiry there would."""
+    """Revoke `lease` only in the partition that `group` serves, to simulate its expiry there.
+
+    Each partition has its own copy of a lease, and the other copies stay alive.
+    """
     batch = CommandBatch(submissions=[Submission(lease_revoke=LeaseRevoke(lease=lease))])
     await kv._caller.command(kv._caller.dispatcher.route(group), batch, LEASE_REVOKE, None)
 

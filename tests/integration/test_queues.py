@@ -77,7 +77,10 @@ async def test_job_of_a_crashed_consumer_is_redelivered(cluster: Cluster, kv: As
 
 
 async def test_a_job_wakes_idle_consumers_one_by_one(cluster: Cluster, kv: AsyncClient) -> None:
-    """Uses more consumers than FOLLOWERS, and then more jobs than one read returns."""
+    """Only a few idle consumers watch the queue, but every consumer must still get a job.
+
+    The second part queues more jobs than a consumer fetches in one read.
+    """
 
     async with cluster.client() as other:
         queue = kv.queue("idle")
@@ -166,7 +169,10 @@ async def test_consumer_that_loses_its_job_raises_lease_lost(tmp_path: Path) -> 
 
 
 async def test_take_never_returns_a_job_that_is_already_lost(tmp_path: Path) -> None:
-    """A restart resets lease timers, so the cluster keeps a lease that the client gave up."""
+    """The node is down for longer than the TTL, so the waiting consumer gives up its lease.
+
+    The restarted node still has that lease, but ``take`` must not return a job held under it.
+    """
 
     async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
         queue = kv.queue("away", ttl=TTL)
@@ -222,7 +228,7 @@ def test_queue_works_with_the_blocking_client(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 async def test_tasks_that_share_a_queue_find_every_job(cluster: Cluster, kv: AsyncClient) -> None:
-    """More jobs are in progress than one read returns, so each task must page on its own."""
+    """The free jobs come after many taken ones, so each task needs several reads to find one."""
 
     async with cluster.client() as other:
         busy, shared = kv.queue("shared"), other.queue("shared")

@@ -122,7 +122,7 @@ def test_invalid_options_fail_with_a_reason(
 
 
 def test_failed_bootstrap_prints_one_line(tmp_path: Path) -> None:
-    """The first tick is already due, and the disk is closed before the event loop stops."""
+    """A pending timer must not run after the disk is closed, because it would print a traceback."""
     address = f"127.0.0.1:{free_ports(1)[0]}"
     node_options = (
         "--data",
@@ -428,7 +428,10 @@ async def test_emptied_member_and_member_of_another_cluster_are_rejected(
 
 
 def bootstrap_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> None:
-    """Write a data directory for `node` from another cluster with the same initial members."""
+    """Write a data directory that makes `node` a member of a different cluster than `cluster`.
+
+    Both clusters have the same initial members, but their cluster IDs differ.
+    """
     initial = InitialCluster.parse(cluster.initial)
     disk = FileDisk(node.data / "log")
     log, recovered = WriteAheadLog.open(

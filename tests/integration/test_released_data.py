@@ -20,7 +20,7 @@ pytestmark = pytest.mark.parametrize("release", RELEASES, ids=lambda release: re
 
 
 def unpack(release: Release, directory: Path) -> Any:
-    """Unpack the archive of `release`, and return the contents that the release reported."""
+    """Unpack the data that `release` wrote, and return the expected items and leases."""
     with tarfile.open(ARCHIVES / f"{release.version}.tar.xz") as archive:
         for member in archive:
             if (file := archive.extractfile(member)) is not None:

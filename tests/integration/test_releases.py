@@ -72,7 +72,10 @@ async def replace(cluster: Cluster, node: NodeProcess, modules: Path) -> None:
 
 
 async def lead_once(cluster: Cluster, node: NodeProcess) -> None:
-    """Make `node` the leader of the catalog, whose leadership does not move back automatically."""
+    """Make `node` the leader of group 0, which stores the cluster's metadata.
+
+    The cluster does not rebalance this group's leadership, so it does not undo the transfer.
+    """
     async with cluster.client() as kv:
 
         async def is_leader() -> bool:

@@ -96,7 +96,10 @@ async def check_shared_keys(kv: AsyncClient, loads: Iterable[LoadProcess]) -> No
 
 
 class Archive:
-    """Large values that the load does not touch, so that they keep the form of their release."""
+    """A set of large test values that the background load never overwrites.
+
+    Each value therefore stays in the storage format of the release that wrote it.
+    """
 
     def __init__(self, kv: AsyncClient) -> None:
         self._kv = kv
@@ -114,7 +117,7 @@ class Archive:
             await self.put(b"archive/%b/%02d" % (name, number), size)
 
     async def check(self) -> list[Item]:
-        """Get, count, list and scan the values, and return their items."""
+        """Assert that get, count and scan agree with ``self.values``, and return the items read."""
         kv, keys = self._kv, sorted(self.values)
         items = [item async for item in kv.scan(prefix="archive/")]
         assert [(item.key, item.value) for item in items] == sorted(self.values.items())
@@ -260,9 +263,10 @@ class Operator:
         await eventually(are_installed, f"{node.name} has installed a snapshot of each group")
 
     async def roll(self, modules: Path | None, version: str) -> None:
-        """Replace the release of each node. Every node leads under load before and afterwards.
+        """Restart the nodes one at a time with the release `version`.
 
-        The first node receives snapshots from the other release. The others read their own data.
+        Each node serves as leader just before and just after its own restart. The first node
+        recovers from snapshots that its peers send, and the others from their own data directories.
         """
         await self.wait_until_healthy()
         for node in self.cluster.nodes:
@@ -380,7 +384,10 @@ async def test_upgrade_rollback_and_new_level_under_load_lose_nothing(
 async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup(
     release: Release, old: Path, tmp_path: Path
 ) -> None:
-    """Without a quorum no entry is applied, so only the stored data can stop the old release."""
+    """After the feature level is raised, the old release must refuse to start on the node's data.
+
+    The test kills the other nodes first, so that the refusal cannot be caused by new log entries.
+    """
     backup = tmp_path / "before.kvb"
     cluster = Cluster(tmp_path)
     node = cluster.nodes[0]
@@ -417,7 +424,10 @@ async def test_old_release_rejects_data_of_new_level_but_restores_earlier_backup
 
 
 async def restore_with(old: Path, backup: Path, directory: Path) -> dict[bytes, bytes]:
-    """Restore `backup` with the old release, and return the archive that its server reads."""
+    """Restore `backup` and start a node, both with the old release.
+
+    Return the keys and values that this node has under ``archive/``.
+    """
     restored = Cluster(directory, 1)
     (node,) = restored.nodes
     restore = ["backup", "restore", str(backup), "--data", str(node.data), "--name", node.name]

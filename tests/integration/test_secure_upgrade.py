@@ -67,7 +67,7 @@ async def expect_progress(root: AsyncClient, history: History, clients: int) -> 
 
 
 async def check_credentials(cluster: GuardedCluster, certificate: TlsFiles, token: str) -> None:
-    """Check that new connections of `team` have exactly its permissions, by each credential."""
+    """Check that the user "team" gets the same permissions by password, certificate and token."""
     by_token = AsyncClient(
         cluster.endpoints, tls=cluster.ca, token=token, timeout=WAIT_TIMEOUT_SECONDS
     )

@@ -82,7 +82,10 @@ def tokens(guarded: GuardedCluster) -> dict[str, str]:
 
 
 def expected(taken: object, user: str) -> str:
-    """Return the status that `user` gets from a method that requires `taken`; empty if allowed."""
+    """Return the error status that `user` should get from a method, or "" if the call is allowed.
+
+    `taken` is the method's access requirement, such as the permission "backup".
+    """
     if taken is NoLogin.NODE_CERTIFICATE:
         return "UNAUTHENTICATED"
     if taken is NoLogin.PUBLIC:

@@ -231,7 +231,10 @@ async def test_a_member_that_listens_elsewhere_is_found_again(cluster: Cluster) 
 
 
 async def test_bootstrap_does_not_use_the_identity_of_a_departed_node(tmp_path: Path) -> None:
-    """One node connects and exits before the last one starts, so the cluster waits for it."""
+    """The third node connects and is killed before the second node starts.
+
+    Bootstrap must wait for the third node, which returns with an empty disk and a new identity.
+    """
 
     cluster = Cluster(tmp_path)
     first, second, third = cluster.nodes

@@ -123,10 +123,13 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
 async def test_compare_states_always_checks_the_current_state(
     tmp_path: Path,
 ) -> None:
-    """This must also hold after nodes replay an older comparison entry, and during failover."""
+    """``compare_states`` must not return an earlier result after a restart or a leader failure."""
 
     async def compare(cluster: Cluster, after: int) -> int:
-        """Assert that each group is compared at an index above `after`; return the lowest index."""
+        """Assert that the replicas of each group have equal states at a log index above `after`.
+
+        Return the lowest of these indexes.
+        """
         async with cluster.client() as client:
             compared = await client.compare_states()
         assert [one.group for one in compared] == [0, 1]

@@ -28,7 +28,7 @@ MONTH_SECONDS = 30 * 86_400
 
 
 def cluster_for(release: Release, directory: Path) -> Cluster:
-    """Return a cluster of one stopped node, with TLS if the release has users."""
+    """Return an unstarted one-node cluster, with TLS if `release` supports user accounts."""
     kind = GuardedCluster if release.level >= USERS_LEVEL else Cluster
     return kind(directory, 1, options=OPTIONS)
 

@@ -160,7 +160,10 @@ def forking_nodes(process_group: int | None = None) -> Iterator[ForkServer]:
 def run_program(
     program: str, *arguments: str, **variables: str
 ) -> subprocess.CompletedProcess[str]:
-    """Run SERVER or KVORUM to completion. Requires the fork server."""
+    """Run `program`, which is SERVER or KVORUM, until it exits.
+
+    The caller must be an integration test or be inside a ``forking_nodes()`` block.
+    """
     assert NodeProcess.fork_server is not None
     return NodeProcess.fork_server.run(program, *arguments, **variables)
 

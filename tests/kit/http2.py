@@ -62,7 +62,7 @@ class Response:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers and the trailers."""
+        """The response's headers and trailers, merged into one dict."""
         return {name: value for block in self.header_blocks for name, value in block.items()}
 
     @property
@@ -119,7 +119,7 @@ class RawClient:
         return response
 
     def add_response(self) -> Response:
-        """Reserve the next stream id."""
+        """Register and return an empty `Response` for the next unused stream id."""
         stream_id = 2 * len(self.responses) + 1
         response = self.responses[stream_id] = Response(stream_id)
         return response

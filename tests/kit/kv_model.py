@@ -162,7 +162,7 @@ class Model:
 
 
 class Attempt:
-    """One command on a copy of the newest state."""
+    """The execution of one command on a copy of the model's state, to be discarded if it fails."""
 
     def __init__(self, model: Model) -> None:
         self.model = model
@@ -269,7 +269,7 @@ class Attempt:
         return old
 
     def touch(self, key: bytes) -> None:
-        """Reject a second change of `key` in the same revision."""
+        """Record that the command writes `key`. Raise Refused if it already wrote that key."""
         if key in self.written:
             raise Refused(ErrorCode.INVALID_REQUEST)
         self.written.add(key)
@@ -307,7 +307,10 @@ class Attempt:
         result.delete.revision = self.revision()
 
     def delete_range(self, delete: DeleteRange, result: Result) -> None:
-        """Delete the first keys of a range, within the budget."""
+        """Delete the keys of a range in ascending order, up to the command's limit on keys.
+
+        If the whole range does not fit, an atomic delete raises Refused.
+        """
         doomed: list[bytes] = []
         for key in sorted(self.state):
             if not contains(delete.key, delete.range_end, key):
@@ -383,14 +386,21 @@ class Attempt:
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def forget_leases(self) -> None:
-        """Delete private and ending leases that have no keys left."""
+        """Delete leases that have no keys left and are either private or ending.
+
+        A private lease was created by a put with a TTL. An ending lease has expired or been
+        revoked.
+        """
         alive = {version.lease for version in self.state.values()}
         for identity, lease in list(self.leases.items()):
             if (lease.private or lease.ending) and identity not in alive:
                 del self.leases[identity]
 
     def revoke(self, revoke: LeaseRevoke, result: Result) -> None:
-        """Revoke a lease; inside a transaction, all of its keys must fit the budget."""
+        """Revoke a lease.
+
+        Inside a txn, raise Refused if the lease has more keys than the command may still delete.
+        """
         if revoke.lease not in self.leases:
             raise Refused(ErrorCode.LEASE_NOT_FOUND)
         if self.in_transaction and len(keys_of(revoke.lease, self.state)) > self.budget.keys:
@@ -400,7 +410,10 @@ class Attempt:
         result.lease_revoke.revision = self.revision()
 
     def end(self, identity: int) -> int:
-        """Delete the first keys of a lease and return their number."""
+        """Mark a lease as ending, delete its keys, and return how many were deleted.
+
+        Keys are deleted in ascending order, up to the command's limit on keys.
+        """
         doomed = keys_of(identity, self.state)[: self.budget.keys]
         self.budget.keys -= len(doomed)
         lease = self.leases[identity]
@@ -412,13 +425,15 @@ class Attempt:
         return len(doomed)
 
     def expire(self, expire: LeaseExpire, result: Result) -> None:
-        """Expire overdue leases, each in one step unless it exceeds the full budget."""
+        """End the overdue leases in `expire`, up to the command's limit on deleted keys."""
         result.done.SetInParent()
         for identity in expire.leases:
             lease = self.leases.get(identity)
             if lease is None or lease.deadline > self.model.stamp:
                 continue
             left = self.budget.keys
+            # A lease that does not fit is left for the next command, so that its keys are deleted
+            # together. It is split only if it does not fit even into an unused budget.
             if left < self.model.range_keys_max and left < len(keys_of(identity, self.state)):
                 return
             self.end(identity)
@@ -442,7 +457,7 @@ class Attempt:
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 
     def spend(self) -> None:
-        """Charge the budget for a previous item, which cannot be truncated."""
+        """Count one returned item against the command's limit. Raise Refused if it is exceeded."""
         if not self.budget.take():
             raise Refused(ErrorCode.LIMIT_EXCEEDED)
 

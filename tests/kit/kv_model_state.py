@@ -31,14 +31,21 @@ class Lease:
 
 @dataclass
 class Budget:
-    """The remaining keys and items that a command may touch."""
+    """The remaining limits of one command.
+
+    `keys` is how many more keys it may delete or compare. `items` is how many more key-value pairs
+    it may return.
+    """
 
     keys: int
     items: int
     spent: bool = False
 
     def take(self) -> bool:
-        """Charge one item and return whether it fits; the first always fits."""
+        """Subtract one from `items` and return True, or return False if none are left.
+
+        The first call always returns True.
+        """
         if self.spent and self.items == 0:
             return False
         self.spent = True

@@ -11,4 +11,7 @@ each_protocol = pytest.mark.parametrize(
         for name in PROTOCOLS
     ],
 )
-"""``make test`` runs only the default protocol, because the simulator covers all of them."""
+"""A pytest mark that runs a test once per consensus protocol, passed as `consensus`.
+
+``make test`` runs only the default protocol, because the simulator covers all of them.
+"""

@@ -2,8 +2,12 @@
 
 A message stays in ``network`` until it is delivered or dropped, and a write stays in a node's
 ``writes`` until it is synced or lost in a crash. The golden scripts and the randomized contract
-tests both use this cluster. Each step checks the invariants of every protocol: one leader per term,
-one payload per committed index, a monotonic commit index, and no delivery before durability.
+tests both use this cluster. Each step checks these invariants, for both Raft and Multi-Paxos:
+
+* Each term has at most one leader.
+* Each committed index has only one payload.
+* The commit index never decreases.
+* A node applies an entry only after that entry is durable on its own disk.
 """
 
 from collections import deque
@@ -38,7 +42,7 @@ class Write:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to write, so the messages wait only for earlier writes."""
+        """Whether this write contains no entries, hard state or snapshot."""
         return not (self.ready.entries or self.ready.hard_state or self.installed)
 
 

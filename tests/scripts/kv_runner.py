@@ -8,13 +8,16 @@
     get greeting -> hello @2 created 2 version 1
 
 ``wait`` advances log time, ``tick`` applies the lease expiries that are then due, and ``level``
-sets the feature level.
+sets the feature level (the cluster-wide version of formats and commands).
 
 Each line is one log entry, and commands separated by " ; " share an entry. A proposed command
-accepts ``session=``, ``sequence=`` and ``below=``, or ``request=``. Sessions are numbered in the
-order of opening. A transaction is followed by indented ``if``, ``then`` and ``else`` lines, and can
-be nested. Bytes use Python escapes. ``UPDATE_GOLDEN=1 pytest tests/scripts`` writes the actual
-output into the scripts; review that diff like code.
+accepts ``session=``, ``sequence=`` and ``below=``, or ``request=``. These options identify retries.
+``below=N`` declares that the client no longer needs the results of sequence numbers below N.
+Sessions are numbered in the order of opening.
+
+A transaction is followed by indented ``if``, ``then`` and ``else`` lines, and can be nested. Bytes
+use Python escapes. ``UPDATE_GOLDEN=1 pytest tests/scripts`` writes the actual output into the
+scripts; review that diff like code.
 """
 
 from collections.abc import Iterator
@@ -187,7 +190,7 @@ class Runner:
         return lines
 
     def submission(self, words: list[str], lines: list[str]) -> Submission:
-        """Parse a command into a submission."""
+        """Parse a script command into a `Submission`, the message that a log entry stores."""
         options = dict(word.split("=", 1) for word in words[1:] if is_option(word))
         submission = Submission()
         if "request" in options:
@@ -348,7 +351,7 @@ def text(value: bytes) -> str:
 
 
 def item(found: Item) -> str:
-    """Format an item."""
+    """Format the value, revisions, version and lease of a stored key for the script's output."""
     return (
         f"{text(found.value)} @{found.mod_revision} created {found.create_revision} "
         f"version {found.version}{f' lease {found.lease}' if found.lease else ''}"
@@ -441,5 +444,6 @@ def nested(result: Result, indent: str) -> list[str]:
 
 
 def row(key: bytes, value: bytes) -> str:
-    """Format an engine row without its space prefix."""
+    """Format one key-value pair of the storage engine as ``table key -> value``."""
+    # The first four bytes identify the replica, and are not shown.
     return f"{Table(key[4]).name.lower()} {text(key[5:])} -> {text(value)}"

@@ -29,7 +29,7 @@ CONFIG = Config(heartbeat_ticks=2, election_ticks_min=10, election_ticks_max=20)
 
 ALL = frozenset({"role", "send", "lost", "commit", "read", "snapshot", "crash"})
 SHOWN = {"quietly": ALL - {"send", "lost"}, "silently": frozenset[str]()}
-"""The event kinds that are shown for a command with each prefix."""
+"""A dict from a word that may precede a script command to the event kinds that are then printed."""
 
 
 class ByReplica:
@@ -204,7 +204,7 @@ class Runner:
         self._cluster.sync(int(replica), int(count) if count else None)
 
     def release(self, replica: str) -> None:
-        """Undo ``hold`` and make the pending writes durable."""
+        """``release 1``: make this replica's pending writes durable, and stop delaying new ones."""
         self._cluster.nodes[int(replica)].held = False
         self._cluster.sync(int(replica))
 

@@ -1,9 +1,13 @@
 """Run golden scripts for watches, with the commands of ``kv_runner`` and these:
 
     watch NAME KEY [END] [since=REVISION] [previous] [without_puts] [without_deletes]
-    park NAME, join NAME, end NAME
+    park NAME           pause the delivery of events to a watch
+    join NAME           resume the delivery of events to a paused watch
+    end NAME            cancel a watch
     deliver [EFFORT]    print each watch's new events, and the compacted watches
-    where               print the position and members of each watch group
+    where               print the watches, grouped by the next event that they need
+
+EFFORT is a number that limits the work of one ``deliver``, so that some events may remain pending.
 
 Events are printed as ``put key=value @revision`` and ``delete key @revision``, with the previous
 value in brackets.
@@ -80,7 +84,7 @@ class WatchRunner(Runner):
         return " | ".join(delivered) or "nothing"
 
     def where(self) -> str:
-        """Format the watch groups, ordered by position."""
+        """Format the names of the watches, grouped and sorted by the next event that they need."""
         names = {watch: name for name, watch in self.named.items()}
         groups: dict[tuple[int, int], list[str]] = {}
         for watch in self.watches.members:

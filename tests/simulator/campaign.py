@@ -6,12 +6,12 @@
     python -m tests.simulator.campaign --seeds 0             the mutants only
     python -m tests.simulator.campaign --report campaign     writes campaign.json and campaign.md
 
-A campaign has three parts. The first runs histories of isolated consensus cores (``cores/``). The
-second runs whole clusters on all CPU cores, with options, limits and faults derived from the seed.
+A campaign has three parts. The first simulates the consensus algorithm alone (``cores/``). The
+second simulates whole clusters in parallel, with options, limits and faults derived from the seed.
 Every second cluster uses Multi-Paxos, and every fifth seed runs one of the scenarios
 (``scenarios/``) in rotation. Each failure is printed with the command that reproduces it. The third
-part runs each mutant (``mutants.py``) against up to 500 seeds of the same swarm, to measure how
-well the second part can detect bugs.
+part injects each mutant (a deliberate bug, see ``mutants/``) and simulates whole clusters with up
+to 500 seeds, to measure how well the second part can detect bugs.
 
 The exit status is 1 if a seed fails or a mutant is not detected.
 """
@@ -56,7 +56,7 @@ Result = TypeVar("Result")
 HISTORIES_PER_TASK = 100
 
 GENERAL_SEEDS_MAX = 500
-"""The number of seeds of the default profile within which a mutant must be detected."""
+"""The maximum number of seeds to try per mutant before reporting it as not detected."""
 
 
 def parse_arguments(arguments: list[str]) -> argparse.Namespace:
@@ -94,7 +94,7 @@ def parse_arguments(arguments: list[str]) -> argparse.Namespace:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """The number of core histories that a worker ran, and the seeds that failed."""
+    """The result of a batch of consensus-only simulations: how many ran, and which seeds failed."""
 
     protocol: str
     ran: int
@@ -102,7 +102,7 @@ class Batch:
 
 
 def run_batch(protocol: str, seeds: range) -> Batch:
-    """Run core histories in a worker."""
+    """Simulate the consensus algorithm alone, once per seed, and return the results."""
     return Batch(protocol, len(seeds), failures(protocol, seeds))
 
 
@@ -117,9 +117,10 @@ class Campaign:
     searches: list[MutantSearch] = field(default_factory=list)
 
     def run_histories(self, first: int, count: int) -> None:
-        """Run core histories, batched because each one is short."""
+        """Simulate each consensus protocol alone with `count` seeds, starting at `first`."""
         task = self.progress.add_task("histories", total=count * len(PROTOCOLS), note="")
         seeds = range(first, first + count)
+        # Each simulation is short, so a worker receives many at a time.
         batches = [
             (protocol, seeds[start : start + HISTORIES_PER_TASK])
             for start in range(0, count, HISTORIES_PER_TASK)
@@ -182,7 +183,11 @@ class Campaign:
         tasks: Iterator[Task],
         take: Callable[[Result], bool],
     ) -> None:
-        """Keep the workers busy with a short queue, until `take` returns True."""
+        """Run `tasks` on the worker pool through `submit`, and pass each result to `take`.
+
+        Stop early if `take` returns True.
+        """
+        # Two tasks per worker keep the pool busy without building up a long queue.
         in_flight = {submit(task) for task in itertools.islice(tasks, 2 * self.jobs)}
         while in_flight:
             done, in_flight = wait(in_flight, return_when=FIRST_COMPLETED)

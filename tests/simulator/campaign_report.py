@@ -20,7 +20,10 @@ HOUR_MS = 3_600_000
 SCENARIO_EVERY = 5
 """Every Nth seed runs a scenario."""
 NAMED_PROFILE_AT = 3
-"""Seeds with this remainder rotate through the named profiles, which are rare by chance."""
+"""The value of ``seed % SCENARIO_EVERY`` for seeds that use one of ``NAMED_PROFILES``.
+
+Random options would rarely produce the conditions that these profiles set up.
+"""
 NAMED_PROFILES = [each.__name__ for each in PROFILES if each not in (general_swarm, paxos)]
 
 

@@ -8,7 +8,10 @@ from tests.etcd.differential.comparison import TAGGED, running_comparison
 
 
 def main() -> None:
-    """Run the comparison and print what it covered. A difference ends it with a traceback."""
+    """Send the same random requests to etcd and kvorum, and print counts of the outcomes.
+
+    An undocumented difference between the responses raises an exception.
+    """
     parser = argparse.ArgumentParser(prog="python -m tests.etcd.differential", description=__doc__)
     parser.add_argument("--requests", type=int, default=5000, help="the number of requests")
     parser.add_argument("--seed", type=int, default=1, help="selects the requests")

@@ -28,7 +28,10 @@ OPEN_WATCHES_MAX = 12
 REPORT_LINES_MAX = 150
 DOCUMENTED = Failed("", "rejected by kvorum only, as documented")
 TAGGED = ("--partitions", "4", "--etcd-tag", "etcd")
-"""The options of a cluster that keeps etcd's keys in one of several partitions."""
+"""Server options for four partitions, with ``--etcd-tag`` set.
+
+That option stores all keys written through the etcd API in one partition.
+"""
 
 
 class Comparison:
@@ -45,7 +48,10 @@ class Comparison:
         self.events = 0
         self._compacted = 0
         self._streams: dict[int, tuple[WatchStream, WatchStream]] = {}
-        """For each node with watches, a call to etcd and a call to that node."""
+        """The open watch streams, as a dict from node index to (etcd stream, kvorum stream).
+
+        The two streams of a pair get the same requests, so that their responses can be compared.
+        """
 
     def run(self, seed: int, count: int) -> None:
         """Compare `count` random requests, each on a random node."""
@@ -127,7 +133,10 @@ class Comparison:
         return expected
 
     def _explain(self, request: Any, expected: Any, actual: Any) -> Row:
-        """Return the row that explains two different results, or raise Difference."""
+        """Return the documented difference that explains why etcd's and kvorum's results differ.
+
+        `expected` is etcd's result and `actual` is kvorum's. Raise Difference if none applies.
+        """
         if isinstance(actual, Failed):
             if isinstance(expected, Failed):
                 if tolerated.is_another_error(request, actual, self.reference):
@@ -249,7 +258,10 @@ async def _serves_reads(node: EtcdStub) -> bool:
 
 @contextlib.contextmanager
 def running_comparison(directory: Path, options: Sequence[str] = ()) -> Iterator[Comparison]:
-    """Run etcd and three kvorum nodes with `options`, and yield their comparison."""
+    """Start etcd and three kvorum nodes, and yield an object that sends requests to both systems.
+
+    `options` are command-line options for the kvorum nodes.
+    """
     cluster = Cluster(directory, options=["--history-age-ms", "0", *options])
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.end)

@@ -22,7 +22,7 @@ SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 
 
 class Row(Enum):
-    """The documented differences."""
+    """A known difference between etcd and kvorum: one table row in ``docs/reference/etcd.md``."""
 
     ZERO_BYTE = "Keys that begin with a zero byte"
     KEY_SIZE = "Key size"
@@ -55,7 +55,7 @@ def _parts(request: Any, *kinds: type) -> list[Any]:
 
 
 def _read(reference: EtcdStub, part: Any) -> etcd.RangeResponse:
-    """Return the keys that `part` names, as etcd has them now."""
+    """Read from etcd the current items in the key range of `part`, a request or a compare."""
     end = getattr(part, "range_end", b"")
     return call(reference, etcd.RangeRequest(key=part.key, range_end=end))
 
@@ -106,7 +106,11 @@ def _covers(span: Any, key: bytes) -> bool:
 
 
 def _hides_put_and_delete(request: Any, _: EtcdStub) -> bool:
-    """Return whether a txn puts and deletes a key in one of the two ways that etcd overlooks."""
+    """Return whether a txn puts and deletes the same key in a way that etcd fails to reject.
+
+    etcd misses the conflict if the deleted range has no end. It also misses it if the put and a
+    later delete are in two separate nested txns.
+    """
     for txn in _parts(request, etcd.TxnRequest):
         for branch in (txn.success, txn.failure):
             operations = [getattr(one, one.WhichOneof("request")) for one in branch]
@@ -134,11 +138,18 @@ REJECTIONS: list[tuple[Row, str, Callable[[Any, EtcdStub], bool]]] = [
     (Row.LARGE_TXN, "deleted atomically", _returns_large_previous),
     (Row.LARGE_TXN, "previous values", _returns_large_previous),
 ]
-"""The row, a phrase of kvorum's error message, and the condition."""
+"""The cases in which kvorum may reject a request that etcd accepts.
+
+Each entry is (documented difference, phrase in kvorum's error message, predicate). The predicate
+returns whether the difference applies to a request.
+"""
 
 
 def documented_rejection(request: Any, error: str, reference: EtcdStub) -> Row | None:
-    """Return the row that explains why kvorum has rejected `request` with `error`, if any."""
+    """Return the documented difference from etcd that lets kvorum reject `request` with `error`.
+
+    Return None if there is no such difference.
+    """
     for row, phrase, applies in REJECTIONS:
         if phrase in error and applies(request, reference):
             return row
@@ -165,8 +176,9 @@ def is_lost(event: etcd.Event, compacted: int) -> bool:
 
 
 def equivalent(request: Any) -> tuple[Any, set[Row]]:
-    """Return the request for which etcd does what kvorum does for `request`, and the rows that
-    explain the changes.
+    """Return a copy of `request`, adjusted so that etcd should respond as kvorum does.
+
+    Also return the documented differences between etcd and kvorum that required an adjustment.
     """
     copy, rows = type(request).FromString(request.SerializeToString()), set()
     for read in _parts(copy, etcd.RangeRequest):
@@ -180,7 +192,11 @@ def equivalent(request: Any) -> tuple[Any, set[Row]]:
 
 
 def is_another_error(request: Any, failed: Failed, reference: EtcdStub) -> bool:
-    """Return whether etcd confirms that `failed` is one of the errors of `request`."""
+    """Return whether kvorum's error `failed` is also a valid reason to reject `request`.
+
+    A request can be invalid for several reasons, and etcd and kvorum may report different ones.
+    `reference` is the etcd server, whose data is used to verify the reason.
+    """
     puts = _parts(request, etcd.PutRequest)
     if failed == ("INVALID_ARGUMENT", "etcdserver: request is too large"):
         return bool(request.ByteSize() > 1536 << 10)

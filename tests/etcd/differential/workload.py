@@ -16,7 +16,10 @@ KEYS = (
     *(b"a", b"a\x00", b"a\x00\x00", b"a\x01", b"a/", b"a/1", b"a/2", b"a/3", b"a\xff", b"ab"),
     *(b"b", b"b/1", b"b/1/x", b"b/2", b"c", b"{tag}c", b"}", b"\x01", b"\xff", b"\xff\xff"),
 )
-"""Neighbours in key order, and bytes that have a meaning in kvorum's storage and routing."""
+"""The keys that random requests use.
+
+Some are adjacent in sort order. Some contain bytes that kvorum treats specially, such as braces.
+"""
 MANY_KEYS = tuple(b"m/%04d" % number for number in range(2300))
 """More keys than two pages hold."""
 LARGE_KEYS = tuple(b"l/%d" % number for number in range(6))
@@ -25,7 +28,10 @@ LARGE_SIZES = (100_000, 400_000, 600_000, 1_100_000, 1_570_000)
 LEASES = (1, 2, 3, 4, (1 << 63) - 1)
 TTL_MAX = 9_000_000_000
 SHORT_LEASES = range(1000, 1 << 32)
-"""The ids of leases that expire during a run. They get no keys, because expiry is not in step."""
+"""The ids of leases that expire during a run.
+
+No keys are attached to them, because etcd and kvorum would delete the keys at different times.
+"""
 
 FILTERS = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
 COMPARE_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -269,7 +275,7 @@ class Workload:
         )
 
     def _wide_txn(self) -> etcd.TxnRequest:
-        """Return a txn whose lists have about the maximum length."""
+        """Return a txn whose number of compares and operations is at or just above etcd's limit."""
         read = operation_of(etcd.RangeRequest(key=self._pick(*KEYS)))
         outer = self._pick(1, 20, 127)
         reads = [read] * (128 - outer + self._pick(0, 0, 1))

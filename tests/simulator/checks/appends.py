@@ -143,7 +143,10 @@ def _committed_effects(
 
 
 def _effects_of(transaction: Transaction) -> Effects:
-    """Separate existing values from the transaction's own appends, which it must see."""
+    """Return, for each list, the values that `transaction` found in it and those it appended.
+
+    Raise a violation if a read is not the values first found plus the transaction's appends so far.
+    """
     effects = Effects(transaction)
     for step in transaction.steps:
         own = tuple(effects.appended.get(step.key, ()))

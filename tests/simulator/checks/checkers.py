@@ -11,7 +11,7 @@ the Raft paper (figure 3) and from the key-value store:
 * A leader's match index for a replica covers only durable entries and never decreases.
 * A committed entry is durable on a quorum, in both halves of a joint configuration.
 * A leader changes the configuration only after the previous change is committed, and the old and
-  new quorums intersect (section 6).
+  new quorums intersect (section 6 of the Raft paper).
 * State machine safety: a committed entry never differs or changes, and replicas with equal
   applied indexes have equal counters and rows.
 * Term, vote, commit index and applied index change only as the paper allows, even across
@@ -19,9 +19,9 @@ the Raft paper (figure 3) and from the key-value store:
 * A restarted node recovers all synced writes, followed by a prefix of the unsynced ones.
 * Votes, acknowledgements and commits are sent only after their state is durable.
 
-Nodes are keyed by identity and replicas by (group, replica ID), because membership changes and a
-machine that lost its disk is a new node. The committed entries are kept (``log``) for the checks at
-the end of the run.
+Nodes are keyed by their identity, a random number stored on disk, because a machine that lost its
+disk is a new node. Replicas are keyed by (group, replica ID), because the members of a group can
+change. The committed entries are kept (``log``) for the checks at the end of the run.
 
 A violation raises :class:`Violation`, which the simulation reports with its seed.
 """
@@ -88,7 +88,10 @@ class Checkers:
         self.owners: dict[tuple[GroupId, ReplicaId], NodeId] = {}
         """The node of each replica ID, according to the committed configurations."""
         self.states: dict[GroupId, dict[int, tuple[MachineStatus, str]]] = {}
-        """The machine status at each applied index, and the node that reported it first."""
+        """The state machine's counters, such as its revision, by group and applied index.
+
+        Each value is (counters, name of the node that reported them first).
+        """
         self.rows: dict[tuple[GroupId, int], tuple[bytes, str]] = {}
 
     def log(self, group: GroupId) -> list[Entry]:
@@ -212,15 +215,16 @@ class Checkers:
                 return
 
     def _holds(self, node: NodeId, group: GroupId, term: int, index: int) -> bool:
-        """Return whether the node's entry at `index` is durable.
-
-        If this turn ended the message's term, it may also have replaced the entry or retired the
-        replica. The message then refers to the previous log, which is still the durable one.
+        """Return whether `node` has durably stored the entry at `index`, which it acknowledged in
+        `term`.
         """
         shadow = self.nodes[node]
         durable, current = shadow.durable.get(group), shadow.current.get(group)
         if durable is None or index > durable.last:
             return False
+        # In the turn that produced the acknowledgement, the node may also have moved to a later
+        # term and then removed the replica or replaced the entry. The acknowledgement then refers
+        # to the previous log, which is still the durable one.
         if current is None:
             return index < durable.start or durable.entry(index).term <= term
         if index < max(durable.start, current.start):
@@ -337,7 +341,7 @@ class Checkers:
     def _check_matched(
         self, node: NodeId, group: GroupId, before: ObservedStatus, status: ConsensusStatus
     ) -> None:
-        """Check that each match index is durable on its replica, or was until the term ended."""
+        """Check that a leader's match indexes never decrease and cover only durable entries."""
         same_term = before.term == status.term
         log = self.nodes[node].current[group]
         for replica, index in status.matched.items():
@@ -347,6 +351,7 @@ class Checkers:
             if index == old_value or index <= log.start:
                 continue
             other = self._durable(group, replica)
+            # A replica that has moved to a later term may have replaced the entry since.
             if other is None or index < other.start or other.hard_state.term > status.term:
                 continue
             require(
@@ -404,10 +409,13 @@ class Checkers:
     ) -> None:
         """Check that an entry is durable on a quorum when it is first reported as committed.
 
-        A configuration appended in the same turn applies only from the next commit decision.
+        `configurations` holds the group's configurations before and after the node's latest step. A
+        quorum of either one is enough.
         """
         logs = (shadow.durable.get(group) for shadow in self.nodes.values())
         holders = {log.replica for log in logs if log is not None and log.holds(index, chain)}
+        # A configuration that was appended in this turn applies only from the next commit decision,
+        # so the entry may have been committed under the previous one.
         known = [configuration for configuration in configurations if configuration is not None]
         require(
             any(is_quorum(configuration, holders) for configuration in known),
