@@ -261,8 +261,10 @@ class Watched:
         self.events = events or []
         """Pairs of watch id and encoded WatchEvents (without the id), in log order."""
         self.progress = progress or {}
-        """Per group: the revision up to which all of the connection's watches have received every
-        event, and the id of the newest of those watches.
+        """Progress notifications to send, as a map from Raft group to (revision, watch id).
+
+        Each one states that all watches up to that id have received their events up to that
+        revision.
         """
         self.ended = ended or []
 
@@ -296,14 +298,15 @@ class Served:
     node's monotonic clock. 0 for read requests.
     """
     agreed_at: float
-    """The time at which these requests had finished waiting for other replicas, in seconds on the
+    """The time at which a batch of requests stopped waiting for other replicas, in seconds on the
     node's monotonic clock.
 
-    For writes, this is when they were committed. For reads, it is when the replica was known to be
-    up to date enough to serve them.
+    Writes wait until they are committed. Reads wait until the replica is known to be up to date.
     """
     example: Submission | Query
-    """One request from the batch that this record measures. The slow request log shows its key."""
+    """One sample from a batch of completed requests. If the batch was slow, the slow request log
+    shows this request's key.
+    """
     count: int = 0
     refused: int = 0
 
@@ -313,7 +316,9 @@ class Effects:
 
     def __init__(self) -> None:
         self.messages: dict[NodeId, list[Envelope]] = {}
-        """Messages to send now. One that depends on a log write appears once that is durable."""
+        """The messages to send now, by destination node. A message that must wait for a disk sync
+        is not included until that sync has finished.
+        """
         self.append: Write | None = None
         self.replies: list[Reply] = []
         self.watched: list[Watched] = []
@@ -330,4 +335,6 @@ class Effects:
         self.refusals: dict[int, int] = {}
         """Number of rejected client requests, by error code."""
         self.again = False
-        """Whether work remains (a scan, snapshot or unapplied entries) even without new events."""
+        """Whether the node must call ``ReplicaManager.turn`` again without waiting for new events,
+        because work such as a scan is unfinished.
+        """

@@ -95,7 +95,9 @@ _SUFFIXES: Mapping[str, Mapping[str, int]] = {
     "ticks": {},
     "number": {},
 }
-"""The suffixes with which values are shown, largest first."""
+"""The unit suffixes for displaying option values, such as ``MiB`` and ``min``. For each base unit,
+this maps the suffixes to their factors, largest first.
+"""
 _INPUT_SUFFIXES: Mapping[str, Mapping[str, int]] = {
     **_SUFFIXES,
     "bytes": {**_SUFFIXES["bytes"], "GB": 10**9, "MB": 10**6, "kB": 10**3, "B": 1},

@@ -84,8 +84,8 @@ class DeferredRequest:
     """
 
     name: bytes
-    """A unique name for this request to another Raft group. The leader does not send a request
-    while one with the same name is in flight.
+    """The key by which the leader detects duplicates: it does not send a request while another one
+    with the same name is in flight.
     """
     group: GroupId
     command: Submission
@@ -94,8 +94,8 @@ class DeferredRequest:
     command for the requesting leader to append to its own log, or None to retry the request later.
     """
     is_urgent: bool = True
-    """Whether a client is waiting for the command that the callback ``conclude`` returns. If not,
-    the leader may delay that command to batch it with others.
+    """Whether a client is waiting for the outcome of this request. If not, the leader may delay
+    logging that outcome, to batch it with other commands.
     """
 
 

@@ -42,7 +42,9 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 STALE_MS_MAX = 10_000
-"""How long a node trusts its copy of the users after that copy was last known to be current."""
+"""The time, in milliseconds, for which a node may use its local copy of the users and permissions
+without confirming that the copy is current. After that, the node rejects requests.
+"""
 FRESH_MS = 1000
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}
 

@@ -1,6 +1,7 @@
 """Tracks which peers accept connections without TLS, as reported in their handshakes.
 
-One such member accepts any connection as a peer, so auth would protect nothing.
+Auth cannot be enabled while any member accepts such connections. An attacker could otherwise bypass
+auth by connecting to that member and claiming to be a node.
 """
 
 from collections.abc import Iterable

@@ -79,7 +79,9 @@ class Health:
         # Long election timeouts imply rare heartbeats, which report the lag of an idle replica.
         self._catch_up = CatchUp(max(CAUGHT_UP_SECONDS, self._grace_seconds))
         self._has_served = False
-        """Whether this node has been ready with at least one partition since it started."""
+        """Whether this node has ever been ready while it held a replica of a data partition. It is
+        reset by a restart.
+        """
         self.is_stopping = False
         """Set when a shutdown begins, which is before the replicas learn of it."""
         self._placed: tuple[CatalogMachine | None, int, set[GroupId]] = (None, 0, set())

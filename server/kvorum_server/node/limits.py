@@ -22,8 +22,8 @@ from kvorum_server.options import amount_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
 HEADS_BYTES = 64 * KIB
-"""The bytes to allow for headers when one size limit is derived from another. For example,
-``log_bytes_max`` must exceed the size of the largest log entry by this amount.
+"""A margin, in bytes, for the headers of messages and log entries. For example, ``log_bytes_max``
+must exceed the size of the largest log entry by this margin.
 """
 
 ITEM_BYTES = 64
@@ -35,9 +35,10 @@ current time plus the TTL and must fit in 63 bits, so each of the two gets half 
 """
 
 LONG_TICKS_MIN = 20
-"""The number of ticks assumed for an election timeout when the maximum of ``tick_ms`` is computed,
-unless ``election_ticks_min`` is lower. There is a maximum because the node's status reports the
-election timeout in milliseconds as a 32-bit number.
+"""The number of ticks whose total duration, in milliseconds, must fit in 32 bits. This sets the
+upper bound of the ``tick_ms`` option. If ``election_ticks_min`` is lower, it is used instead.
+
+The node's status reports the election timeout as a 32-bit number of milliseconds.
 """
 
 
@@ -104,8 +105,9 @@ FIELDS = (
     Bound("election_ticks_min", lambda config, _: UINT32_MAX // config.tick_ms, _IN_STATUS),
 )
 """The upper bounds of the options whose values must fit in a storage or message format, such as a
-32-bit field. They must be applied in this order, because the last bounds depend on the adjusted
-``tick_ms``.
+32-bit field. An option that exceeds its bound is lowered to that bound.
+
+The order matters: ``tick_ms`` must be lowered before the bounds that depend on it are computed.
 """
 
 AT_MOST = (

@@ -56,7 +56,9 @@ the address.
 """
 
 HELLO_TICKS = 8
-"""Ticks after which the ServerHello message is rebuilt even if no replica has changed its role."""
+"""The number of ticks between periodic updates of ``ServerHello``, the message that describes the
+cluster to clients.
+"""
 
 
 class Driver(Protocol):
@@ -133,7 +135,9 @@ class NodeCore:
         self._log = log
         self._inbox: list[Event] = []
         self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
-        """The next tick, the last tick that ran the periodic checks, and the next wake-up time."""
+        """The number of the next tick, the number of the tick that last ran the periodic checks,
+        and the time in seconds at which the tick timer fires next.
+        """
         self._turn_is_due = self._has_news = self._has_announced = self._has_warned = False
         self._rival = ""
         self._sent_log_end = Position(0, 0)

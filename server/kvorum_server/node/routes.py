@@ -1,8 +1,10 @@
 """Registers the node's services with the listener.
 
-One address serves frames, gRPC and HTTP (``transport/listener.py``). Messages reach their handlers
-as bytes, so each is parsed once. The standard health and reflection services support load balancers
-and ``grpcurl``. Reflection omits the internal peer service.
+One address serves gRPC, HTTP and kvorum's own binary protocol (see ``transport/listener.py``).
+Handlers receive raw bytes and parse the messages themselves, so that no message is parsed twice.
+
+The standard gRPC health and reflection services support load balancers and ``grpcurl``. Reflection
+omits the internal peer service.
 """
 
 from collections.abc import Awaitable, Callable, Mapping

@@ -40,8 +40,8 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 FLUSH_BYTES = 64 * MIB
 """The amount of row data to buffer in memory between flushes."""
 HELD_ROWS_MAX = 200_000
-"""The number of rows buffered in memory at which they are written and flushed. Ordinary rows are
-buffered so that they do not end up in the same RocksDB file as large values.
+"""The maximum number of rows to buffer in memory during a restore. When the buffer reaches this
+size, the rows are written to disk.
 """
 PROGRESS_BYTES = 4 * MIB
 
@@ -96,15 +96,21 @@ class BackupLoader:
         self._report = report
         self._partitions = len(groups) - 1
         self._is_same = self._partitions == reader.header.partitions
-        """Whether the number of partitions is unchanged, so that every key keeps its group."""
+        """Whether the restored cluster has as many partitions as the backup. If so, every key stays
+        in the same Raft group.
+        """
         self._unflushed_bytes = 0
         self._small_rows: dict[bytes, bytes | None] = {}
-        """The rows for the next flush, except for large values."""
+        """Restored rows that are buffered in memory until the next RocksDB flush. Large values are
+        not buffered but written immediately, so that they end up in separate files.
+        """
         self._reported_bytes = 0
         self._items = 0
         self._last_key = b""
         self._saved: dict[GroupId, BackupGroup] = {}
-        """The backup's groups that have been read so far."""
+        """The metadata of each Raft group that has been read from the backup so far, by group
+        id.
+        """
         self._old_leases: dict[int, BackupLease] = {}
         """The leases of the partition that is being read from the backup file, by their id in the
         backup.

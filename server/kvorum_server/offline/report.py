@@ -1,8 +1,8 @@
 """The report of ``kvorum-server verify``, with text and JSON output.
 
 A *finding* is corruption, which makes the exit code 1. A *note* is harmless but worth knowing, such
-as a torn tail or the rows of an incomplete snapshot. A corrupt disk can produce many findings, so
-only the first ones are listed and the rest are counted.
+as a partly written record at the end of the write-ahead log. A corrupt disk can produce many
+findings, so only the first ones are listed and the rest are counted.
 
 The text has no colours, so that it can be pasted into tickets and emails.
 """

@@ -64,7 +64,7 @@ class LocalNode:
     log_end: tuple[int, int] = (0, 0)
     """The segment and offset up to which the write-ahead log is durable."""
     recovered_end: tuple[int, int] = (0, 0)
-    """The end of the log when this process opened it."""
+    """The segment and offset at which the write-ahead log ended when this process started."""
     address: str = ""
     zone: str = ""
     weight: int = 1

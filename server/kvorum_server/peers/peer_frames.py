@@ -9,7 +9,9 @@ from kvorum_server.replica.outbox import URGENT
 from kvorum_server.types import AppendRequest, Envelope, SnapshotChunk
 
 FRAME_BYTES_MAX = 1024 * 1024
-"""The target frame size. The last message may exceed it."""
+"""The target size, in bytes, of a frame (a batch of messages for one peer). Messages are added
+until the frame reaches this size, so a frame can be larger.
+"""
 
 PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 """The hard limit for incoming frames. A larger frame ends the stream."""
@@ -17,7 +19,7 @@ PEER_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
 ENVELOPE_BYTES = 64
 
 Packet = list[Envelope] | bytes
-"""The messages for one peer from one batch of events, or an already encoded frame."""
+"""Data that is queued for one peer: either a list of messages or an already encoded frame."""
 
 
 def envelope_bytes(envelope: Envelope) -> int:

@@ -4,17 +4,18 @@ One stream per pair of nodes carries the messages of all Raft groups. This layer
 acknowledgements, because the consensus protocol resends lost messages.
 
 Normally the node with the smaller id dials. A node that belongs to no cluster yet knows no ids, so
-it dials all peers. A stream that was dialled by the node with the larger id is closed after the
-handshake. Two members keep such a stream if they have no other, so that a node that has moved can
-reconnect before DNS is updated.
+it dials all peers. If the node with the larger id dials, the stream is usually closed after the
+handshake. It stays open only if both nodes are members and have no other stream to each other. This
+exception lets a node that has moved reconnect before DNS is updated.
 
-An address may lead to a different node than expected. The response depends on the address:
+If this node dials an address and reaches a different node than expected, it reacts as follows:
 
-- For a host name, the cause may be a stale DNS record. Unless the other node advertises that very
-  address, this node only logs a warning and tries again.
-- For an IP address, the result is trusted. If the other node is a member, this node records that
-  the member has moved there. Otherwise this node rejects the handshake, and also stops if it
-  belongs to no cluster yet.
+- If the address is a host name, a DNS record may be stale. This node logs a warning and retries,
+  unless the other node advertises that same address. In that case, the next two rules apply.
+- If the address is an IP address and the other node is a member, this node records that the member
+  has moved there.
+- If the address is an IP address and the other node is not a member, this node rejects the
+  handshake. If this node belongs to no cluster yet, it also shuts down.
 
 ``peer_connections.py`` drives this module with asyncio; the simulator uses virtual time.
 """
@@ -112,7 +113,9 @@ class StreamDecision:
     """The status with which this node ends the stream, or empty for a normal close."""
     reason: str = ""
     removal: str = ""
-    """The text that notifies the peer that it was removed from the cluster, if it was."""
+    """A message that notifies the peer of its removal from the cluster. Empty if there is no
+    removal to report.
+    """
     last_frame: bytes = b""
     """An encoded frame to send before closing the stream, or empty. If this node dialled the peer
     and rejected its handshake, the frame gives the peer the reason.

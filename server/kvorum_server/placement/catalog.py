@@ -61,15 +61,16 @@ _LEVEL = struct.Struct(">I")
 _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
-"""The interval, in milliseconds, at which the cluster's metadata group appends a no-op entry while
-it is idle and auth is enabled. The entry's timestamp saves the clock that is used to expire login
-tokens.
+"""The interval, in milliseconds, at which an idle cluster appends a no-op log entry to persist the
+current time. This is done only while auth is enabled, because login tokens expire by that time.
 """
 
 BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest feature level (version of the data formats) at which a new cluster can start
-immediately. A cluster that is created with a lower level starts at a base level, and then raises it
-with a log entry.
+"""The lowest feature level (version of the data formats) that a new cluster adopts directly when it
+is created.
+
+Older releases ignore the level that is requested at creation. A requested level below this one is
+therefore set afterwards, through a log entry.
 """
 
 BACKUP_TIMES_LEVEL = 5
@@ -133,7 +134,9 @@ class CatalogMachine:
                 self._write_users(AccountTable(), AccountTable.from_backup(bootstrap.users))
         self.effort = 0
         self.hash_due = False
-        """Whether the last applied entry requests a hash of the state."""
+        """Whether the last applied log entry starts a consistency check, in which all replicas hash
+        their data and compare the results.
+        """
         self._meta, self._level, self.roster, self.accounts = self._load()
         self.backups = self._load_backups()
         """The Unix time of each partition's last backup."""
@@ -147,7 +150,9 @@ class CatalogMachine:
             for one in self.accounts.users.values()
             if one.number in self._restored_versions
         )
-        """Whether the token signing key must be replaced to invalidate an old password's tokens."""
+        """Whether the key that signs login tokens must be replaced, because tokens that were issued
+        before a password change could otherwise remain valid.
+        """
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
         """Return the indexes of the commands that must wait for locked keys. The list is always

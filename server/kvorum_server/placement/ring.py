@@ -24,14 +24,16 @@ from kvorum_server.types import GroupId, NodeId
 POINTS = 128
 
 LOAD_DIFFERENCE_MAX = 1.000001
-"""The largest tolerated difference in load between two nodes, measured in replicas (or leaders)
-above each node's fair share. The value is slightly above 1 to allow for floating-point errors.
+"""The largest difference in load between two nodes that does not cause rebalancing. It is slightly
+above 1 to allow for floating-point errors.
+
+A node's load is its number of replicas (or leaders) minus its fair share.
 """
 
 _DIGEST = Struct(">8Q")
 
 Move = tuple[GroupId, NodeId, NodeId]
-"""(group, source node, target node)."""
+"""The transfer of a Raft group's replica or leadership, as (group, source node, target node)."""
 
 K = TypeVar("K")
 
@@ -49,7 +51,9 @@ class RingNode:
     zone: str = ""
     weight: int = 1
     accepts: bool = True
-    """Whether the node can take new replicas. If not, it keeps those that it has."""
+    """Whether new replicas may be placed on the node. It is false if, for example, the node is
+    unreachable or its disk is full. The node then keeps its existing replicas.
+    """
 
 
 @cache

@@ -1,8 +1,10 @@
-"""The part of a replica that its components can use.
+"""Defines ``ReplicaBase``, the base class that a replica exposes to its helper objects.
 
-``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck`` each hold their replica as a
-``ReplicaBase``. They can read its state, use its consensus core and send output, but they cannot
-reach each other through it. It is a base class because mypyc compiles no fast calls to a Protocol.
+The helper objects are ``Requests``, ``ReadQueue``, ``SnapshotTransfers`` and ``StateCheck``.
+Through this class, they can read the replica's state, use its consensus algorithm and send output,
+but they cannot reach each other.
+
+A ``typing.Protocol`` would also work, but calls through it are slower when compiled with mypyc.
 """
 
 from collections.abc import Callable

@@ -39,13 +39,14 @@ URGENT = (
 """Messages that are placed first in a frame, because delaying them can cause an election."""
 
 SLICES_PER_TURN = 4
-"""Range queries may read this multiple of ``scan_slice_rows`` rows per batch of events."""
+"""The number of rows that all range queries together may read in one iteration of the node's main
+loop, as a multiple of the ``scan_slice_rows`` option.
+"""
 
 
 WATCH_EVENTS_PER_COMMAND = 4
-"""The budget for watch events, as a multiple of the budget for applied commands.
-
-It exceeds 1 so that watches can catch up.
+"""The number of watch events that a node may process in one iteration of its main loop, as a
+multiple of the ``apply_commands_max`` option. It exceeds 1 so that lagging watches can catch up.
 """
 
 
@@ -78,15 +79,20 @@ class TurnBudget:
         command, such as a range delete, counts as several.
         """
         self.points = config.apply_commands_max
-        """The number of single-key reads that may still run in this batch of events."""
+        """The number of single-key reads that may still run in this iteration of the node's main
+        loop.
+        """
         self.rows = SLICES_PER_TURN * config.scan_slice_rows
-        """The number of storage rows that range queries may still read in this batch of events."""
+        """The number of storage rows that range queries may still read in this iteration of the
+        node's main loop.
+        """
         self.reply_bytes = config.turn_reply_bytes_max
-        """The number of bytes of query results that may still be produced in this batch of events.
+        """The number of bytes of query results that may still be produced in this iteration of the
+        node's main loop.
         """
         self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
-        """The number of watch events that may still be read or delivered in this batch of events.
-        Delivering a large event counts as several.
+        """The number of watch events that may still be read or delivered in this iteration of the
+        node's main loop. Delivering a large event counts as several.
         """
 
 

@@ -27,7 +27,9 @@ SCANS_OPEN_MAX = 8
 """Maximum concurrent scans per connection. Each scan pins old rows in the engine."""
 
 LOCKED_MS_MAX = 300
-"""Maximum time that a query waits here for a lock. Then the client gets LOCKED and retries."""
+"""The maximum time, in milliseconds, that a query waits on the leader for a transaction to unlock a
+key. After that, the client gets a ``LOCKED`` error and retries.
+"""
 
 KEEP_ALIVE_SECONDS = 0.1
 """The interval between empty replies to a client that waits for a long scan.
@@ -58,7 +60,9 @@ class PendingRead:
         self.allowed_at = allowed_at
         self.kept_alive_at = allowed_at
         self.locked_since: int | None = None
-        """The log time at which a lock first blocked the query."""
+        """The time at which a transaction's lock first blocked the query, in milliseconds on the
+        Raft group's clock. None if the query was never blocked.
+        """
 
 
 Item = TypeVar("Item")
@@ -466,7 +470,9 @@ class ReadResponses:
         self.of: dict[int, tuple[list[int], list[bytes]]] = {}
         self.count = 0
         self.kept_alive: list[int] = []
-        """The connections that are due an empty reply, because their scans are still running."""
+        """The client connections that must be sent a keep-alive (an empty reply), so that they do
+        not time out during a long scan.
+        """
         self.budget = outbox.budget
         self.moment = outbox.moment
         self._served = outbox.served

@@ -58,18 +58,20 @@ from kvorum_server.types import (
 )
 
 REQUESTS = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
-"""Messages that a removed replica may still send if it does not know of its removal."""
+"""The types of Raft requests that are checked for a removed sender. If the sender is no longer in
+the group, it gets a ``ReplicaRemoved`` response.
+"""
 
 BACKLOG_ENTRIES_MAX, BACKLOG_BYTES_MAX = 16, 4096
-"""A larger backlog of committed entries is applied immediately. A smaller one may wait until the
-next tick, to be applied together with later entries.
+"""The maximum number and total size of committed entries that may wait until the next tick, to be
+applied in one batch. If either limit is exceeded, the entries are applied immediately.
 """
 
 # A follower needs one batch to write new entries and one to acknowledge them after the sync. The
 # third allows for a batch that arrives during the sync.
 BACKLOG_TURNS_MAX = 3
-"""The maximum number of consecutive batches of events in which a replica may postpone applying
-committed entries, so that network and disk I/O can go first.
+"""The maximum number of consecutive iterations of the node's main loop in which a replica may
+postpone applying committed entries, so that network and disk I/O can go first.
 """
 
 
@@ -125,8 +127,8 @@ class Replica(ReplicaBase):
         self._logged_role: dict[str, str | int] = {}
         """The last role change that was logged."""
         self.commit_delay_ms = 0
-        """On the leader: the milliseconds from appending to applying the most recently applied
-        client commands.
+        """The latency of the latest batch of client commands, in milliseconds. The leader measures
+        it from appending the batch to applying it.
         """
 
     # --- Time ---

@@ -82,7 +82,9 @@ class Requests:
         self._pending: dict[int, Pending] = {}
         self._pending_commands = 0
         self._own: Counter[int] = Counter()
-        """The number of the node's own commands in flight, by kind (see ``_own_command``)."""
+        """The number of in-flight commands that the node generated itself, such as lease expiry.
+        The key is the protobuf field number of the command's type.
+        """
         self._own_new: list[Admitted] = []
         self.follow_ups: dict[bytes, Admitted] = {}
         """Commands that this node generated and has not yet appended to the Raft log, keyed by a
@@ -94,9 +96,8 @@ class Requests:
         self._follow_ups_are_due = False
         self._log_was_full = False
         self._postponed: list[tuple[int, Admitted]] = []
-        """Commands that finish a transaction and are not urgent.
-
-        They share the next log entry, or get their own at the next tick.
+        """Non-urgent commands that finish a transaction. They wait to be batched with the next
+        write. If there is no write before the next tick, they are proposed then.
         """
 
     def _lease_keys(self, lease: int) -> int:

@@ -31,7 +31,9 @@ from kvorum_server.types import (
 CHUNKS_PER_TURN = 4
 
 UNLIMITED = 1 << 62
-"""A budget that is larger than anything that can be sent in one tick."""
+"""A number of bytes so large that, as the per-tick limit for sending snapshot data, it disables
+throttling.
+"""
 
 CHUNKS_PER_TIMEOUT = 4
 """The minimum number of snapshot chunks that throttling lets through per
@@ -105,7 +107,8 @@ class SnapshotTransfers:
         """
         self._catch_up_timeout_ticks = config.snapshot_timeout_ticks
         """The timeout, in timer ticks, for a follower that is fetching the log entries after a
-        snapshot. It equals the timeout of the last completed snapshot transfer.
+        snapshot. It is copied from the last completed snapshot transfer, whose timeout grows with
+        the snapshot's size.
         """
         self.rebuilding: set[ReplicaId] = set()
         """Followers that need a snapshot because they lost their state, but not their log."""

@@ -37,7 +37,9 @@ its log entry was lost.
 """
 
 RESENDS = 10
-"""Maximum number of times that a follower sends its hash."""
+"""The maximum number of times per consistency check that a follower sends the hash of its data to
+the leader.
+"""
 
 WAIT_TICKS_MIN = 40
 """The minimum timeout, in timer ticks, for followers to report the hash of their data in a
@@ -163,15 +165,19 @@ class StateCheck:
         self._lose_state = lose_state
         self._config = config
         self._due_index: int | None = None
-        """The index of the applied entry whose state must be hashed, until hashing starts."""
+        """The log index at which this replica must hash its data for a consistency check. None if
+        no check is waiting to start.
+        """
         self._hasher: StateHasher | None = None
         self._own: StateHash | None = None
         self._own_ticks = 0
-        """Ticks since this replica's hash was completed."""
+        """The number of ticks since this replica finished hashing its data for a consistency
+        check.
+        """
         self._hash_ticks = 0
         """Ticks spent on computing the hash."""
         self._entry = (0, 0)
-        """Index and stamp of the last applied entry that started a consistency check."""
+        """The index and timestamp of the log entry that started the latest consistency check."""
         self._hashes: dict[ReplicaId, int] = {}
         """On the leader: the hash that each follower computed over its data, by replica id. Only
         the hashes of the most recently reported consistency check are kept.
@@ -183,7 +189,9 @@ class StateCheck:
         self.last_result: StateCheckResult | None = None
         """On the leader: the result of the latest completed consistency check."""
         self.agreed_at = (0, 0)
-        """Index and log time of the latest check in which a majority had the same hash."""
+        """The log index and timestamp of the latest consistency check in which a majority of the
+        replicas had identical data.
+        """
 
     # --- On every replica ---
 

@@ -14,8 +14,10 @@ from dataclasses import dataclass
 from typing import Protocol
 
 ROW_BYTES = 1024
-"""The number of bytes that count as one extra row when a task, such as a scan, may process only a
-limited number of rows. For example, a row of 3 KiB counts as four rows.
+"""The number of bytes per unit of work, for tasks such as scans whose work is limited.
+
+Each row costs one unit, plus one for every ``ROW_BYTES`` of its size. For example, a row of 3 KiB
+costs four units.
 """
 
 SPACE_BYTES = 4

@@ -1,15 +1,19 @@
-"""Tracks key ranges that contain only tombstones, so that scans can skip them.
+"""Tracks *gaps*: key ranges in which all rows have been deleted. Scans skip these ranges.
 
-A deleted row leaves a *tombstone*, and scans step over each one until a compaction removes it,
-which may take hours. Locks, elections and queues create millions of short-lived, adjacent keys.
-Gaps are only an optimization: without them, a scan returns the same rows and finds the gaps again.
+RocksDB keeps a marker (a tombstone) for each deleted row until a compaction removes it, which may
+take hours. A scan must otherwise step over every marker. Locks, elections and queues leave millions
+of adjacent markers.
+
+Tracking gaps is only an optimization. It does not change the result of a scan.
 """
 
 from bisect import bisect_left, bisect_right
 from itertools import pairwise
 
 GAPS_MAX = 4096
-"""The maximum number of tracked tombstone ranges. Above it, all are discarded."""
+"""The maximum number of empty key ranges that are cached so that scans can skip them. If there are
+more, the cache is cleared.
+"""
 
 
 class Gaps:

@@ -3,7 +3,8 @@
 A replica whose Raft log was never compacted rebuilds its data by replaying that log. Any other
 replica starts as *rebuilding*: it keeps its identity, log and vote, and gets a snapshot from a peer
 (see ``replica/snapshot_transfers.py``). If its group has no other voter, only a backup can restore
-the data. The node must report that case before it moves any files into quarantine.
+the data. In that case, startup must fail with an error before the corrupt RocksDB files are moved
+aside.
 
 The node's first write to the write-ahead log includes a ``StateLost`` record for each affected
 replica. If the node crashes while waiting for a snapshot, the replica is therefore still rebuilding

@@ -26,7 +26,9 @@ class ManualCompaction:
         self._running = threading.Lock()
         self._is_cancelled = False
         self.reserved_bytes = 0
-        """The disk space that the current step may need, and that new rows must not use."""
+        """The disk space, in bytes, that is reserved for compacting the current key range. It is
+        subtracted from the free space that is available for new data.
+        """
 
     def run(self, usable_bytes: Callable[[], int]) -> bool:
         """Compact the database. Return False if that was cancelled or ran out of disk space.

@@ -69,7 +69,9 @@ IMMUTABLE_MEMTABLES_MAX = 6
 """Writes are rejected when this many memtables are waiting for a flush."""
 
 LEVEL_0_FILES_MAX = 36
-"""Writes are rejected when this many level 0 files await compaction. Every read checks each."""
+"""The number of RocksDB level 0 files at which writes are rejected until compaction catches up.
+More files would slow down reads, because a read must check all level 0 files.
+"""
 
 NO_SPACE = os.strerror(errno.ENOSPC)
 """The operating system's message, which RocksDB includes when the disk is full."""
@@ -81,7 +83,10 @@ IN_USE = re.compile(rf"lock hold by current process|lock file: /LOCK: {os.strerr
 """Matches RocksDB's error when the directory is already open in this or another process."""
 
 PLENTY_BYTES = 16 << 30
-"""With this much free space, the space needed for compaction is not computed."""
+"""The amount of free disk space, in bytes, that is assumed to be enough for any automatic RocksDB
+compaction. With less free space, the node estimates how much compactions need and reserves that
+amount.
+"""
 
 FLUSH_SLACK_BYTES = MIB
 """The space that a flush needs in addition to its rows."""

@@ -24,7 +24,9 @@ ROWS_FORMAT = 2
 """Incremented whenever the meaning of a row changes. ``tests/scripts/mvcc/rows.txt`` checks it."""
 
 FORMAT_2_LEVEL = 5
-"""The feature level from which rows have format 2."""
+"""The lowest feature level (cluster-wide compatibility version) at which a replica's stored data is
+marked as format version 2. Releases that know only version 1 reject such data.
+"""
 
 CLEARED = b"cleared"
 """The key suffix of the row that records how far a replica has deleted compacted history.

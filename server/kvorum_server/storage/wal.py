@@ -43,11 +43,11 @@ files let the node still record operations that free space.
 """
 
 MOVED_PART = 4
-"""The divisor that limits how much old data is copied within the write-ahead log.
+"""Limits the cost of freeing the oldest write-ahead log file, which requires copying the entries of
+the Raft groups that still need that file.
 
-To delete its oldest file, the log copies the entries that are still needed to its newest file. It
-does so only if the files that hold those entries make up at most ``1 / MOVED_PART`` of the log's
-total size.
+Those entries may be spread over several files. They are copied only if these files make up at most
+``1 / MOVED_PART`` of the log's total size.
 """
 
 

@@ -1,7 +1,8 @@
-"""The server-side interface of a call, as handlers see it. Frames are bytes.
+"""The interface through which a request handler reads and writes the messages of a call.
 
-A handler serves both the frame protocol and gRPC without knowing which is in use. Both kinds of
-call read, write and end with a gRPC status, and raise StreamBroken after a disconnect.
+The interface is the same for gRPC and for kvorum's own binary protocol, so one handler serves both.
+Messages are passed as bytes. Every call ends with a gRPC status, and raises ``StreamBroken`` after
+a disconnect.
 """
 
 from collections.abc import Awaitable

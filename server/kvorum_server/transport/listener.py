@@ -1,9 +1,9 @@
 """The node's listener, which serves three protocols on one address, with or without TLS.
 
-The listener accepts a connection, performs the TLS handshake if the client starts one, and routes
-the connection by its first bytes (``protocol_detector.py``). It serves frame streams
-(``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC (``http2``).
-Handlers work the same for frames and gRPC, including the status of an aborted call.
+The protocols are kvorum's own binary protocol (``framed_calls.py``), HTTP/1.1, and HTTP/2 with gRPC
+(``http2``). The listener accepts a connection, performs the TLS handshake if the client starts one,
+and detects the protocol from the first bytes (``protocol_detector.py``). The binary protocol and
+gRPC share the same request handlers and status codes.
 
 ``connection.py`` and ``unauthenticated.py`` limit connections that have not yet sent a request.
 """

@@ -1,9 +1,10 @@
-"""Drives a ``QueuedStream`` with asyncio until the stream ends.
+"""Moves messages between a ``QueuedStream`` and its network transport, using asyncio.
 
-One task reads and one writes. Except when dialling with gRPC, both are normally idle: frames
-are delivered by callback, and queued items are written at the end of the loop iteration, or
-immediately if the stream does not batch. Waking a task would add one loop iteration of latency per
-frame. The tasks take over when the peer is slow and when the stream ends.
+Each stream has a reader task and a writer task. Waking a task costs one event loop iteration, so
+most transports bypass both tasks. They pass received messages to a callback, and write without
+``await``. The tasks then only wait for a slow peer and handle the end of the stream.
+
+Outgoing gRPC connections do not support this shortcut. All their messages go through the tasks.
 """
 
 import asyncio

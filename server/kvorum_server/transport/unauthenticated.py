@@ -1,10 +1,11 @@
-"""Sans-I/O limits on unauthenticated connections.
+"""Limits the number and total memory of unauthenticated connections. This module performs no I/O.
 
-A connection is unauthenticated until a handler accepts its first complete request. The number and
-total memory of such connections are limited. At the limit, the oldest connection from the network
-with the most connections is evicted, so a flood evicts its own connections and prompt clients still
-get through. Authenticated connections still count towards the file descriptor limit, because the
-log needs descriptors too.
+A connection is unauthenticated until a handler accepts its first complete request. If there are too
+many, the oldest connection from the source address with the most connections is closed. A flood
+from one address therefore does not lock out other clients.
+
+This module also limits the file descriptors of all incoming connections, authenticated or not, so
+that enough remain for the node's write-ahead log files.
 """
 
 import ipaddress
@@ -63,7 +64,9 @@ class UnauthenticatedConnections:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
-        """The unauthenticated connections of each network, oldest first."""
+        """The unauthenticated connections, oldest first, grouped by the client's IPv4 address or
+        IPv6 /64 prefix.
+        """
         self.count = 0
         self.buffered_bytes = 0
         self.files = 0

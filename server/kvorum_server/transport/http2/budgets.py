@@ -28,7 +28,7 @@ FREE_INFLATED_BYTES: Final = 64 << 10
 decompressed bytes per timer tick.
 """
 INFLATION_FACTOR_MAX: Final = 1032
-"""The highest ratio that the deflate format can express."""
+"""The highest possible ratio of decompressed size to compressed size in the deflate format."""
 
 SMALL_REPLY_BYTES: Final = 16 << 10
 

@@ -22,7 +22,9 @@ from kvorum_server.transport.status import Metadata, Status
 NEVER: Final = float("inf")
 
 CALL_BYTES: Final = 1 << 10
-"""The approximate memory of an open stream, in this module and in the engine."""
+"""The approximate number of bytes of memory that one open HTTP/2 stream uses, including its state
+in libnghttp2.
+"""
 
 UNARY: Final = 0
 """The request is exactly one message, which is delivered when the client half-closes."""
@@ -103,7 +105,9 @@ class Call:
         self._context = context
         self.stream_id = stream_id
         self.handler: CallHandler | None = None
-        """None before the call is routed and after it is over."""
+        """The object that receives this call's request messages. None before the call is routed and
+        after it has ended.
+        """
         self.kind = UNARY
         self.deadline = NEVER
         self.encoding = b""

@@ -46,8 +46,9 @@ STALL_CHECKS_MAX: Final = 5
 After that, the call is reset if the node is short of memory for responses.
 """
 PENALTY_TICKS: Final = 240
-"""The number of timer ticks for which a connection gets a stricter memory limit for large
-responses. This penalty starts when the server resets a call because the client stopped reading.
+"""The number of timer ticks for which a connection is penalized after its client has stopped
+reading a response. A penalized connection may not use the node's reserve memory for large
+responses.
 """
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""

@@ -122,7 +122,9 @@ class PlainCall(asyncio.Transport):
         self._queue = queue
         self._protocol: asyncio.Protocol | None = None
         self._response_head: bytes | None = b""
-        """The response so far; None once its headers have been sent."""
+        """A buffer that collects the response's status line and headers until they are complete.
+        None after they have been sent.
+        """
         self._is_closing = False
         # PlainQueue runs only a limited number of requests at a time. If their responses could be
         # paused, clients that do not read would block all other requests. Flow control therefore

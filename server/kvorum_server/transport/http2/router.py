@@ -24,8 +24,9 @@ CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
 UNLIMITED_CALL_BYTES: Final = 16 << 10
-"""The number of bytes that each non-gRPC request, and each gRPC call that needs no login, counts
-against the node's memory limit for requests. This charge limits how many such calls can be open.
+"""A fixed estimate of the memory, in bytes, that a non-gRPC request or a gRPC call without login
+uses. It counts against the node's memory limit for requests, which caps the number of such open
+calls.
 """
 
 

@@ -1,4 +1,7 @@
-"""Runs a coroutine handler for a gRPC call, with the same interface as a frame stream."""
+"""Runs an ``async`` request handler for a gRPC call in its own asyncio task.
+
+The handler receives a ``TaskCall``, through which it reads and writes the call's messages.
+"""
 
 import asyncio
 import contextlib
