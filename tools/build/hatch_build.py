@@ -30,7 +30,7 @@ class CannotCompile(Exception):
 
 
 class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
-    """The build hook."""
+    """The Hatch build hook that compiles the server's core modules with mypyc."""
 
     def dependencies(self) -> list[str]:
         """Return the additional build dependencies; none if compilation is off or impossible."""

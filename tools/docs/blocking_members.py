@@ -10,7 +10,9 @@ import re
 import griffe
 
 WRAPPERS = {"acquiring", "attribute", "blocking", "iterating", "plain", "releasing", "staticmethod"}
-"""The functions whose first argument is the async member. All but the last are in `_blocking`."""
+"""The names of the functions that wrap a member of an async class for a blocking class, as in `put
+= blocking(AsyncClient.put)`. All except `staticmethod` are defined in `kvorum._blocking`.
+"""
 
 
 class BlockingMembers(griffe.Extension):

@@ -1,4 +1,6 @@
-"""Tests for call state: sequence numbers, carrying links, and errors at the deadline."""
+"""Tests for the state of a client request: its sequence number, the connections on which it is in
+flight, and the error that it raises at its deadline.
+"""
 
 import pytest
 

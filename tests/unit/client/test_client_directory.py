@@ -1,4 +1,4 @@
-"""Tests for choosing a route's next endpoint and for parsing endpoints."""
+"""Tests for how the client parses node addresses and chooses which node to try next."""
 
 import pytest
 
@@ -57,7 +57,11 @@ def test_search_skips_slow_or_backed_off_endpoints() -> None:
 def test_different_member_at_dialed_address_is_detected(
     dialled: str, answering: str, is_other_member: bool
 ) -> None:
-    """Earlier releases do not report their address, and any node may be behind a proxy."""
+    """The client reports a mismatch only if it dialled one member's address and another answered.
+
+    An empty `answering` stands for an earlier release, which does not report its address. The
+    address of a proxy belongs to no member. Neither case is a mismatch.
+    """
     hello = ServerHello(name="n2", address=answering, addresses=("a:1", "b:1"))
     assert bool(Directory.identity_mismatch(Link(dialled), hello)) is is_other_member
 

@@ -148,7 +148,9 @@ async def test_close_ends_iteration_in_other_task() -> None:
 
 
 def test_unstarted_watch_reports_initial_places() -> None:
-    """A caller that always saves `places` must not lose them while the cluster is down."""
+    """`places` holds the revisions from which a watch resumes. An application that saves them while
+    the cluster is down must get back the revisions that it passed in.
+    """
     assert AsyncClient("n1:7400").watch("a", from_revision={"1": 7}).places == {1: 7}
 
 

@@ -456,7 +456,9 @@ class FaultInjector:
             node.applied -= self.chance.choice([0, 0, len(keys)])
 
     def exchange(self) -> None:
-        """Make a random node send its hello or some pending events."""
+        """Make a random node complete its handshake with the client, or send it some
+        watch events.
+        """
         address = self.chance.choice(NODES)
         if address in self.setup.dialled():
             self.setup.open(address)

@@ -1,4 +1,4 @@
-"""The time that a retry must have left before it commits."""
+"""Tests for `CommitBudget`, which stops retrying a transaction shortly before its timeout."""
 
 import pytest
 

@@ -72,7 +72,7 @@ class Groups:
         return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
 
     def send_last_message(self) -> None:
-        """Notify the primary that the transaction was abandoned."""
+        """Send the abort command that a client sends when it gives up during a commit."""
         last_message = self.coordinator.last_message()
         assert last_message is not None
         self.send(PRIMARY, last_message)

@@ -1,8 +1,10 @@
-"""Tests for the write sessions that ensure a retried write is applied once.
+"""Tests for the client's write sessions, which ensure that a retried write is applied once.
 
-Each write has a sequence number in a session. A window above the acknowledged sequence limits the
-writes in flight. A session stays alive while it is used, and may be rejected, full or expired. In
-every case, a write's outcome is unknown only if some copy of it may have been applied.
+Each write has a sequence number in a session, and a session allows only a limited number of
+unacknowledged writes. The server may reject a new session, and an unused session expires. A session
+is *full* when the results that the server stores for it have reached their size limit. In every
+case, a write's outcome is unknown only if one of its attempts may have been applied.
+
 ``test_dispatch.py`` covers how calls are routed to nodes.
 """
 
@@ -118,7 +120,9 @@ def test_rejection_after_lost_response_has_unknown_outcome(code: wire.ErrorCode)
 
 
 def test_full_session_with_other_copy_in_flight_has_unknown_outcome() -> None:
-    """The rejection is not stored, so the other copy can apply once the session has space."""
+    """A write is sent twice, and the second attempt is rejected with LIMIT_EXCEEDED. The server
+    does not remember the rejection, so it may still apply the first attempt.
+    """
     setup = Setup()
     outcome, alone = setup.put("a"), setup.put("b")
     _, second = setup.start()

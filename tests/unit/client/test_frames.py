@@ -39,7 +39,7 @@ def add_get(route: Route) -> QueryCall:
 
 
 def prepare(call: CommandCall, now: float) -> bool:
-    """Encode `call` without a session and allow it to be sent."""
+    """Encode `call` without a session. Always return True, which means that it is ready to send."""
     call.encode_alone(repeatable=False)
     return True
 

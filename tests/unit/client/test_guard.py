@@ -31,7 +31,7 @@ class Resource:
 
 
 async def run_body(guard: LossGuard, body: "asyncio.Future[None]") -> None:
-    """Wait for `body` inside a guarded block."""
+    """Wait for `body` in an ``async with`` block that fails if `guard` reports a lost resource."""
     async with Resource(guard):
         await body
 

@@ -26,7 +26,9 @@ from tests.unit.client.client_watch_setup import event as put
 from tests.unit.client.interrupts import each_interrupt
 
 BEFORE_RELEASE = "releasing.<locals>.call"
-"""The first instruction of a releasing method, before the release has started."""
+"""The name of the wrapper function that `releasing` creates. The tests use this name to recognize
+an interrupt that arrives before the release has started.
+"""
 
 
 class Resource:
@@ -53,7 +55,7 @@ class Resource:
         self.inside -= 1
 
     async def run_callback(self, function: Any) -> int:
-        """Accept a callback."""
+        """Call `function`, await its result and return that as an integer."""
         answer = function()
         return int(await answer)
 
@@ -65,7 +67,7 @@ class Resource:
 
 
 class BlockingResource(BlockingContext[Resource]):
-    """See Resource."""
+    """The blocking (non-async) wrapper of `Resource`."""
 
     enter = acquiring(Resource.enter, Resource.leave)
     leave = releasing(Resource.leave)
@@ -160,7 +162,7 @@ def test_interrupted_watch_loses_no_events(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_second_signal_stops_waiting_but_release_completes(resource: BlockingResource) -> None:
-    """The exception is when both signals arrive before the release has started."""
+    """The resource may stay acquired only if both signals arrive before the release starts."""
 
     def scenario() -> None:
         with resource:

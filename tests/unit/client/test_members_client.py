@@ -61,7 +61,7 @@ async def test_deadline_error_names_member_operation(monkeypatch: pytest.MonkeyP
             return outcome
 
         async def finish(_: object) -> None:
-            """Act as if the call had completed."""
+            """Do nothing, so that the client does not wait for a response."""
 
         monkeypatch.setattr(caller, "table", table)
         monkeypatch.setattr(caller, "start_idempotent", start)

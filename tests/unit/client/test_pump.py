@@ -53,7 +53,7 @@ class Node:
         self.cut = asyncio.Event()
 
     async def session(self, context: ServicerContext) -> None:
-        """Handle ``KV.Session``."""
+        """Serve one client stream until the client closes it or the test sets `cut`."""
         self.streams += 1
         reading = asyncio.ensure_future(self._read(context))
         cutting = asyncio.ensure_future(self.cut.wait())

@@ -1,4 +1,4 @@
-"""Tests that the reentry check rejects a second entry but allows a retry after a failure."""
+"""Tests for `ReentryCheck`, which rejects ``async with`` on an object that is already in use."""
 
 import pytest
 

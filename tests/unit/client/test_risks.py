@@ -1,4 +1,4 @@
-"""Tests for the risks reported for a healthy cluster: limits, slow disks, clocks and backups."""
+"""Tests for `risks_of`, which lists warnings about a cluster that is still healthy."""
 
 from dataclasses import replace
 

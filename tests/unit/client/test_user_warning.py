@@ -1,4 +1,4 @@
-"""Warnings of the SDK belong to the module and line of the application."""
+"""Tests that the SDK's warnings show the module and line of the application code that called it."""
 
 import warnings
 

@@ -23,7 +23,9 @@ KNOWN_BUGS = ROOT / "tests/README.md"
 MUTANT_LISTS = ROOT / "tests/simulator/mutants/README.md"
 TESTING = ROOT / "docs/develop/testing.md"
 LISTS = {"mutants": MUTANTS, "core mutants": CORE_MUTANTS}
-"""Keyed by the name in the comments that delimit each list."""
+"""The lists of mutants (injected bugs) that ``tests/simulator/mutants/README.md`` must contain.
+Each key is the list's name in that file, and each value holds its mutants.
+"""
 WIDTH = 118
 
 

@@ -303,7 +303,7 @@ def test_read_works_after_callback_is_removed() -> None:
 
 
 class Flood(QueuedStream[bytes]):
-    """A stream that sends each queued piece as one frame."""
+    """A stream that sends each queued byte string as one frame, and records the frames received."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -319,7 +319,7 @@ class Flood(QueuedStream[bytes]):
 
 
 def test_driven_stream_with_slow_reader_loses_no_frames() -> None:
-    """The pieces fill the send buffer, so the driving task must resume sending later."""
+    """The test queues more data than the send buffer holds, so `drive` must pause and resume."""
 
     async def scenario(stream: Stream) -> None:
         flood = Flood()

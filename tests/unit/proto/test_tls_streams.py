@@ -29,7 +29,7 @@ pytestmark = pytest.mark.parametrize(
 
 
 class Accepted:
-    """The streams that a test server accepted, and their preambles."""
+    """The streams that a test server accepted, and the first line that each client sent."""
 
     def __init__(self) -> None:
         self.streams: asyncio.Queue[Stream] = asyncio.Queue()

@@ -1,4 +1,7 @@
-"""The planner moves placements toward the ring a few at a time, despite failures."""
+"""Tests for the planner, which moves Raft groups to the nodes that consistent hashing selects.
+
+It must move only a few groups at a time, and must make progress despite failures.
+"""
 
 from collections import Counter
 

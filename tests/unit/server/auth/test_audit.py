@@ -227,7 +227,7 @@ def test_rotated_file_is_reopened(tmp_path: Path) -> None:
 
 
 def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
-    """The file is a pipe that initially has no active reader."""
+    """The audit log is written to a pipe that is not read at first, which simulates a slow disk."""
     path = tmp_path / "audit.log"
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)

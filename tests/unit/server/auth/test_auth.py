@@ -328,7 +328,7 @@ ranges = st.tuples(
 
 
 def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
-    """Return the keys in a range, always including `key`."""
+    """Return `key` and all members of KEYS in the range from `key` to `range_end`."""
     return {key} | {
         other
         for other in KEYS
@@ -337,7 +337,12 @@ def keys_in(key: bytes, range_end: bytes) -> set[bytes]:
 
 
 def names_in(key: bytes, range_end: bytes) -> set[bytes]:
-    """Like `keys_in`, but return recipes by their user-visible names."""
+    """Return the names on which a user needs permission to access a key range.
+
+    For ordinary keys, these are the keys themselves. For a range within the internal keys of one
+    lock, the result is the lock's name. Any other range with internal keys needs permission on
+    everything.
+    """
     found = keys_in(key, range_end)
     recipes = {
         next((name for prefix, name in PREFIXES.items() if other.startswith(prefix)), b"")
@@ -467,8 +472,9 @@ def test_query_and_watch_authorization_matches_model(
 def test_a_sequential_put_needs_all_keys_that_it_may_write(
     granted: list[Grant], key: bytes
 ) -> None:
-    """Keys between two grant bounds are equivalent, so one key per interval is enough."""
+    """A sequential put appends 16 hex digits to `key`, so every such key must be writable."""
     first, last = key + b"0" * 16, key + b"f" * 16
+    # Permissions change only where a grant starts or ends, so those keys are a sufficient sample.
     bounds = {bound for one in granted for bound in (one.key, one.range_end, one.key + b"\x00")}
     sample_keys = {first, last, *(bound for bound in bounds if first <= bound <= last)}
     is_allowed = all(

@@ -1,4 +1,7 @@
-"""The login delay, the lifetime of tokens on open streams, and password versions."""
+"""Tests for the delay after failed logins, and for the expiry and invalidation of tokens.
+
+A token contains the user's *password version*, a number that changes with the password.
+"""
 
 import asyncio
 import dataclasses
@@ -131,7 +134,9 @@ async def test_reused_password_version_at_level_4_invalidates_old_credentials() 
 
 
 def test_password_version_that_falls_at_level_4_replaces_the_key() -> None:
-    """The version may repeat after a restart, when no node remembers the earlier one."""
+    """At feature level 4, a password change in a restored cluster can lower the password version.
+    The version could later repeat and make old tokens valid, so the token signing key is replaced.
+    """
     guarded = GuardedAtLevel4()
     guarded.machine.tick(10)
     catalog = guarded.machine.manager.replicas[CATALOG_GROUP].machine

@@ -224,7 +224,7 @@ def streams_of(node: Guarded) -> ClientStreams:
 
 
 def connect(streams: ClientStreams, user: Identity, attempts: int) -> list[int]:
-    """Return the numbers of the streams that were accepted."""
+    """Try to open `attempts` streams as `user`, and return the IDs of the accepted streams."""
     accepted = []
     for _ in range(attempts):
         number = streams.open(ANONYMOUS_CALLER)

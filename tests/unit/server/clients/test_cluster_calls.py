@@ -21,7 +21,10 @@ STATUS = StatusResponse(
 
 
 class Node:
-    """The cluster calls of the leader of three nodes, with the events that they post."""
+    """The handlers of the ``Cluster`` service on the leader of a three-node cluster.
+
+    `events` collects the events that the handlers send to the node.
+    """
 
     def __init__(self) -> None:
         cluster = trio()

@@ -190,7 +190,7 @@ class Node:
             self.certify(event.bootstrap)
 
     def certify(self, bootstrap: Bootstrap) -> None:
-        """Mark the bootstrap record as durable and announce it."""
+        """Act as if this node had saved `bootstrap` to disk, and send that record to its peers."""
         self.myself = LocalNode(
             self.name, self.myself.identity, self.myself.boot, 1, HASH, bootstrap
         )
@@ -420,7 +420,9 @@ async def test_expected_node_retries_until_admitted_and_logs_once(identity: int)
 
 
 async def test_old_directory_copy_is_rejected() -> None:
-    """It has the next boot number, so only its previously reported log end reveals it."""
+    """A node restarts from an old copy of its data directory. Its peer detects the copy because the
+    log is shorter than the node reported before the restart.
+    """
 
     async with network(2, 1) as (copied, witness):
         await connected(copied, witness)
@@ -469,7 +471,9 @@ async def test_node_that_is_never_dialled_dials_and_logs_rejection(
 async def test_member_stops_only_when_rejected_by_most_members(
     identity: int, expelled: list[str]
 ) -> None:
-    """The second node is down; the test uses its identity or an unknown one."""
+    """In a two-node cluster, the test sends a rejection to one node. The node stops if the sender
+    has the identity of the other member, but not if the sender is unknown.
+    """
 
     async with network(5, 2) as (node, other):
         await connected(node, other)

@@ -46,7 +46,9 @@ def voter(elections: Elections, configuration: Configuration = THREE) -> Consens
 
 
 def answers_to(agreement: ConsensusCore, source: ReplicaId, request: VoteRequest) -> list[object]:
-    """Return the voter's messages to `source`, including those sent after the write."""
+    """Pass `request` to the voter and return its messages to `source`, including those that it
+    sends only after saving its vote.
+    """
     agreement.step(source, request)
     ready = agreement.ready()
     return [

@@ -153,7 +153,9 @@ def test_responses_from_non_members_are_ignored() -> None:
 
 
 def read_rounds(raft: ConsensusCore) -> dict[int, ReadRound]:
-    """Return the read round of the heartbeat sent to each follower."""
+    """Return, for each follower, the read round in the heartbeat sent to it. A read round
+    identifies the heartbeats with which the leader confirms its leadership before serving reads.
+    """
     sent = drain(raft).messages
     return {
         target: message.round for target, message in sent if isinstance(message, HeartbeatRequest)
@@ -250,7 +252,9 @@ def test_watched_follower_gets_commit_notice_when_nothing_is_in_flight() -> None
 
 
 def test_uncommitted_entries_never_make_log_overlong() -> None:
-    """Otherwise no log could be compacted, and followers would stop accepting entries."""
+    """A log is *overlong* if it is so large that it accepts no entries until it is compacted.
+    Uncommitted entries cannot be compacted, so counting them could block the log forever.
+    """
     large_window = replace(CONFIG, log_inflight_bytes_max=1 << 20, log_bytes_max=1000)
     raft, _ = elected_leader(config=large_window)
     while isinstance(raft.propose(EntryKind.COMMANDS, 0, 1, b"x" * 100), Entry):
@@ -304,7 +308,9 @@ def test_full_disks_are_known_to_the_leader() -> None:
 
 
 def test_follower_ignoring_appends_does_not_count_as_having_space() -> None:
-    """The follower responds to heartbeats only, for example because its log is at the limit."""
+    """Replica 3 has a full disk, and replica 2 responds to heartbeats but not to appends. The
+    leader must conclude that no quorum can store new entries.
+    """
     raft, _ = elected_leader()
     raft.step(3, HeartbeatResponse(1, disk_full=True))
     assert raft.quorum_has_space(), "a new leader assumes that replica 2 accepts entries"

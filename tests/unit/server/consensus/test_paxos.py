@@ -151,7 +151,9 @@ def test_candidate_gives_up_when_voter_compacted_needed_entries() -> None:
 
 
 def test_log_request_to_compacted_voter_is_retried_after_delay() -> None:
-    """The voter's log starts in a later term than ours, so a retry gets the same response."""
+    """A candidate requests entries that the voter has already compacted. An immediate retry would
+    get the same useless response, so the candidate waits.
+    """
     agreement = elected(1, 1, 2, end=(6, 3))
     drain(agreement)
     answer = LogResponse(agreement.term, 3, 3, (), 4)

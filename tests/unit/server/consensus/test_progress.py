@@ -1,4 +1,6 @@
-"""Follower progress: the three states, and late or duplicate responses."""
+"""Tests for the leader's record of a follower's replication progress: the states PROBE, REPLICATE
+and SNAPSHOT, and late or duplicate responses.
+"""
 
 from kvorum_server.consensus.progress import Progress, ProgressState
 

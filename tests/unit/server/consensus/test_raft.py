@@ -102,7 +102,9 @@ def test_rejected_vote_needs_no_write() -> None:
 
 
 def test_pending_response_is_dropped_on_term_change() -> None:
-    """An entry that a later leader replaces in the same turn is never written."""
+    """The term changes before a follower has written an entry to disk. The follower must not send
+    its acknowledgement, because a later leader could replace the entry before it is written.
+    """
     raft = replica(1, 1)
     old = Entry(3, 1, EntryKind.COMMANDS, 0, 1, b"old")
     raft.step(2, AppendRequest(1, 2, 1, (old,), 0))

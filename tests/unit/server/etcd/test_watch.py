@@ -21,7 +21,10 @@ KEYS = [b"k%d" % number for number in range(10)]
 
 
 async def delete_large_values(served) -> int:
-    """Return a revision whose events, with their previous values, take several batches."""
+    """Put large values, delete them all with one request, and return the revision of the deletion.
+
+    With their previous values, the delete events are too large for one batch of watch events.
+    """
     for key in KEYS:
         await served.kv.put(key, LARGE_VALUE)
     request = pb.DeleteRangeRequest(key=b"k", range_end=b"l")

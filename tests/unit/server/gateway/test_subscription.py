@@ -1,4 +1,6 @@
-"""A subscription delivers each event once and in order, however often it is detached."""
+"""Tests that a subscription delivers each watch event once and in order, even to a slow subscriber.
+A subscriber that cannot accept more events is *detached*: delivery pauses until it attaches again.
+"""
 
 import asyncio
 import contextlib
@@ -21,7 +23,7 @@ LARGE_VALUE = b"x" * 200_000
 
 
 class Reader:
-    """A subscriber to all keys that accepts ``credit`` batches."""
+    """A subscriber that accepts only as many event batches as the number in `credit`."""
 
     def __init__(
         self, node: Node, kv: AsyncClient, first_revision: int, *, is_relayed: bool = False
@@ -56,7 +58,9 @@ class Reader:
         self.error = error
 
     async def read(self, count: int) -> None:
-        """Accept one batch per attachment, until there are `count` events or an error."""
+        """Receive events until there are `count` of them or an error occurs. The subscription is
+        paused and resumed after every batch.
+        """
 
         async def is_done() -> bool:
             if not self._is_attached:

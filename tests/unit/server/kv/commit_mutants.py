@@ -156,7 +156,7 @@ def settle_after_first_participant(patch: Patch) -> None:
 
 
 def finish_twice(patch: Patch) -> None:
-    """Apply a duplicate Finish a second time."""
+    """Inject a bug: apply a transaction's writes again if its Finish command arrives twice."""
     parts: dict[tuple[int, bytes], TransactionPart] = {}
     original = Transactions.finish
 
@@ -194,7 +194,7 @@ def drop_after_pre_commit(patch: Patch) -> None:
 
 
 def pre_commit_dropped_transaction(patch: Patch) -> None:
-    """Acknowledge the pre-commit of an unknown transaction."""
+    """Inject a bug: a group acknowledges the pre-commit of a transaction that it has aborted."""
     original = Transactions.pre_commit
 
     def pre_commit(self: Transactions, command: PreCommit, result: Result, _: Budget) -> None:
@@ -206,14 +206,15 @@ def pre_commit_dropped_transaction(patch: Patch) -> None:
 
 
 def wait_forever_on_forgotten(patch: Patch) -> None:
-    """Make a pre-committed group wait forever for one that has forgotten the transaction."""
+    """Inject a bug: never finish a transaction if another group no longer has a record of it."""
     patch.setattr(InDoubt, "conclusion", lambda *_: None)
 
 
 def treat_forgotten_as_dropped(patch: Patch) -> None:
-    """Treat a group that has forgotten a transaction as having dropped it."""
+    """Inject a bug: assume that a transaction was aborted if one group has no record of it."""
 
     def conclusion(self: InDoubt, phase: Phase) -> Submission | None:
+        # Wrong: that group may have deleted its record after a commit.
         return Submission(drop=Drop(transaction=phase.transaction, dropped_by=self.group))
 
     patch.setattr(InDoubt, "conclusion", conclusion)
@@ -239,4 +240,8 @@ MUTANTS: tuple[tuple[Mutant, bool, int], ...] = (
     (wait_forever_on_forgotten, True, 1105),
     (treat_forgotten_as_dropped, True, 8236),
 )
-"""A mutant, whether it uses three phases, and a detecting seed at which the search starts."""
+"""The injected bugs, as tuples of (mutant, whether to use three-phase commit, first seed).
+
+The test tries seeds from the first seed upwards. That seed is known to expose the bug, which keeps
+the test fast.
+"""

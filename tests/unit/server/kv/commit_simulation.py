@@ -1,16 +1,19 @@
-"""A seeded simulation of both commit protocols, with groups and messages but no nodes.
+"""A seeded simulation of two-phase and three-phase commit, with Raft groups but without nodes.
 
-Each group is a real state machine with its own log time. A client runs a transaction and may die
-between any two messages. Its commands arrive late or never, but at most once, as a session
-guarantees; only a decision may be resent much later by a client that was suspended. Requests
-between groups arrive late, never or several times. On a leader change, a group forgets its requests
-in flight and may restart from its rows.
+Each group is a real state machine with its own clock. A client runs one transaction and may die
+between any two messages. The simulation injects these faults:
 
-After the faults stop, all live clients continue. The groups must then agree on every transaction,
-also with any outcome reported to its client, and no lock or unsettled record may remain.
+- A client's command arrives late or never. It arrives at most once, as a session guarantees.
+- As the only exception, a suspended client may resend its commit or abort command much later.
+- A request between groups arrives late, never or several times.
+- A group changes its leader. It forgets its requests in flight and may reload its stored state.
+
+After the faults stop, all live clients continue. The groups must then agree on the outcome of every
+transaction, and that outcome must match any that was reported to the client. No lock may remain,
+and no group may still be waiting for another to confirm an outcome.
 
 A run takes milliseconds, so ``test_commit_protocols.py`` can try thousands of interleavings. The
-simulator does the same with nodes, networks and the real client library.
+simulator in ``tests/simulator`` does the same with nodes, networks and the real client library.
 """
 
 import random
@@ -39,9 +42,11 @@ CONFIG = Config(
 )
 LIFETIME = 1500
 FOREVER = 10**9
-"""A deadline that must be rejected, because the locks would outlive the client."""
+"""A transaction deadline, in milliseconds, far beyond the allowed maximum. The groups must reject
+it, or the transaction's locks could remain long after its client has died.
+"""
 GREEDY_EVERY = 10
-"""One in this many seeds has a client that requests FOREVER."""
+"""In one of every GREEDY_EVERY runs, a client uses FOREVER as its transaction deadline."""
 SUSPENDED_MAX = 10_000
 """Milliseconds of log time; much longer than the retention of outcomes."""
 FAULT_FREE_ROUNDS = 5000
@@ -75,7 +80,7 @@ class Client:
     not_after: int
     increments_counter: bool
     claim_group: int
-    """The group in which the client writes its claim, or 0 for none."""
+    """The group in which the client writes the key CLAIM, or 0 if it does not write that key."""
     scans: bool
     alive: bool = True
     reported_outcome: bool | None = None
@@ -103,8 +108,8 @@ class Client:
     def part(self, group: int) -> TransactionPart:
         """Return this client's reads and writes in `group`.
 
-        They cover its own key, the shared counter and the claim. At most one claim may exist across
-        all groups, so a client that writes it must have read it as absent everywhere.
+        Every client writes `self.key`. Some also increment the key COUNTER or write the key CLAIM.
+        CLAIM may exist in at most one group, so a client that writes it reads it in every group.
         """
         part = TransactionPart(writes=[Operation(put=Put(key=self.key, value=self.number))])
         if self.increments_counter:

@@ -22,7 +22,7 @@ def count(harness: Harness, table: Table) -> int:
 
 
 def clear_all(harness: Harness) -> int:
-    """Collect all garbage and return the number of slices."""
+    """Call `collect_garbage` until no garbage is left, and return the number of calls."""
     slices = 1
     while harness.machine.collect_garbage():
         harness.overlay.flush()

@@ -1,4 +1,4 @@
-"""Footprints of commands, and the conflicts between them."""
+"""Tests for conflicts between footprints, the sets of keys that commands read and write."""
 
 import pytest
 

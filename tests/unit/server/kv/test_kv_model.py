@@ -59,7 +59,9 @@ VALUES = st.one_of(
 """Small values, and values around the size from which they are stored apart from their keys."""
 REVISIONS = st.integers(0, 12)
 LEASES = st.sampled_from([1, 2, 3, 1024, 2048, 3072])
-"""IDs that clients choose, and IDs that the group assigns in its first entries."""
+"""Lease IDs to use in commands. The small ones are IDs that a client chooses. The others are IDs
+that the server generates, by multiplying a log index by 1024.
+"""
 TTLS = st.sampled_from([5, 30, 10_000])
 
 puts = st.builds(Put, key=KEYS, value=VALUES, previous=st.booleans())
@@ -208,7 +210,9 @@ def assert_same_leases(machine: Harness, model: Model) -> None:
 
 
 def may_be_logged(machine: Harness, submission: Submission) -> bool:
-    """Return whether the command is admitted or is internal to the leader."""
+    """Return whether a leader could append `submission` to its log. This is true of a lease expiry,
+    and of any command that passes the leader's validation.
+    """
     return submission.HasField("lease_expire") or machine.machine.admit(submission) is None
 
 

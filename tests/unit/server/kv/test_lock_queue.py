@@ -15,7 +15,7 @@ CONFIG = Config(lease_ttl_ms_min=10)
 
 
 class Partition(Harness):
-    """A leader that runs admission before it applies a command."""
+    """A partition that, like a real leader, can reject a command before applying it."""
 
     def __init__(self, level=RESERVATION_LEVEL):
         super().__init__(CONFIG)
@@ -23,7 +23,10 @@ class Partition(Harness):
         self.session, self.sequence = self.open_session(), 0
 
     def submit(self, submission):
-        """Return the result of a command; a command without a session gets the next sequence."""
+        """Check and apply `submission`, and return its result or rejection.
+
+        If `submission` has no session, it gets `self.session` and the next sequence number.
+        """
         if not submission.session:
             self.sequence += 1
             submission.session, submission.sequence = self.session, self.sequence

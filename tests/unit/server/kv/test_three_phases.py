@@ -61,7 +61,9 @@ class Groups:
         return [self.groups[PRIMARY].get(b"a"), self.groups[OTHER].get(b"b")]
 
     def outcome(self, identity: TransactionId = IDENTITY) -> int:
-        """Return the outcome that the primary reports."""
+        """Return the outcome of transaction `identity`, as reported by the group that
+        decides it.
+        """
         recover = Submission(recover=Recover(transaction=identity))
         return self.groups[PRIMARY].do(recover).recover.outcome
 

@@ -89,7 +89,9 @@ def other() -> Harness:
 
 
 def run_group_requests(sender: Harness, receiver: Harness, log_time: int) -> int:
-    """Run the deferred requests of `sender` against `receiver` and return their number."""
+    """Deliver the requests that group `sender` must send to group `receiver` to complete unfinished
+    transactions. Pass the results back to `sender`, and return the number of requests.
+    """
     deferred_requests = list(sender.machine.deferred_requests(log_time, ()))
     for deferred in deferred_requests:
         assert deferred.group == receiver.group
@@ -149,7 +151,9 @@ def test_locks_of_dead_client_are_held_until_deadline(primary: Harness, other: H
 
 
 def test_transaction_with_excessive_deadline_is_aborted(primary: Harness, other: Harness) -> None:
-    """The first recovery request releases its locks and invalidates any late decision."""
+    """A participant holds locks for a transaction whose deadline is too far away. Its first query
+    for the outcome aborts the transaction and releases the locks. A later commit must fail.
+    """
     far = identity("far", not_after=DEADLINE + 10 * CONFIG.transaction_ms_max)
     other.do(Submission(prepare=wire.Prepare(transaction=far, part=puts(b="2"))))
     assert run_group_requests(other, primary, other.stamp + CONFIG.transaction_patience_ms) == 1
@@ -423,7 +427,9 @@ def test_retried_get_ignores_newer_locks(other: Harness) -> None:
 def test_bounded_stale_read_waits_only_for_locks_older_than_bound(
     other: Harness, query_fields: dict[str, wire.Get | Range]
 ) -> None:
-    """The transaction may have been committed as soon as it had prepared."""
+    """A transaction that held its locks at time `asked_at` may already have committed in another
+    partition, so the read must wait for it. A transaction with newer locks cannot have.
+    """
     other.do(prepare(puts(a="one")), stamp=100)
     query = Query(consistency=Query.STALE, **query_fields)  # type: ignore[arg-type]
     assert not other.read(query).HasField("error"), "an unbounded stale read ignores locks"

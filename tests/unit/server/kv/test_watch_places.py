@@ -1,4 +1,8 @@
-"""The combined position of a connection's watches, which progress notifications report."""
+"""Tests for the progress that is reported to a connection with several watches.
+
+A watch's *position* is the revision and index of its next event. The connection is sent the lowest
+position among its watches.
+"""
 
 import pytest
 

@@ -43,7 +43,7 @@ class WatchedMachine(Machine):
         self.events_by_watch: dict[tuple[int, int], list[WatchEvent]] = {}
         self.ended: dict[tuple[int, int], Error] = {}
         self.progress_notifications: list[tuple[int, int]] = []
-        """(connection, revision)."""
+        """The progress notifications sent so far, as (connection, revision) pairs."""
 
     def turn_host(self, events: Sequence[Event]) -> Effects:
         effects = super().turn_host(events)

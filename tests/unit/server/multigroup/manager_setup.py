@@ -93,7 +93,9 @@ class Machine:
         self.last_request = 0
         self.turns = 0
         self.served: list[Served] = []
-        """Served requests; their times are turn numbers."""
+        """The timing records of completed requests. The clock for these records is the number of
+        calls to `ReplicaManager.turn`, not seconds.
+        """
         self.state_lost = False
         self.start()
 
@@ -335,7 +337,7 @@ class Trio:
 
 
 def trio(config: Config = CONFIG, count: int = 3) -> Trio:
-    """Return a cluster of `count` nodes, led by the first."""
+    """Return a cluster of `count` nodes (three by default), with the first node as leader."""
     cluster = Trio(config, count)
     cluster.elect(cluster.machines[0])
     cluster.tick(2)

@@ -134,12 +134,15 @@ def test_denied_status_request_lists_sufficient_capabilities(node: Guarded) -> N
 
 
 def test_idle_catalog_persists_time_for_token_expiry() -> None:
-    """A full restart and offline token creation both resume from the persisted time."""
+    """Tokens expire by a clock that resumes from the timestamp of the last log entry. An idle
+    cluster must therefore write entries periodically, or a restart would make expired tokens valid.
+    """
     machine = Guarded(dataclasses.replace(GUARDED, tick_ms=1000)).machine
     catalog, access = machine.manager.replicas[CATALOG_GROUP], machine.manager.access
     machine.tick(5)
     token, entries = access.issue(BOB, 800), catalog.applied[0]
     machine.tick(1000)
+    # `kvorum-server token` also computes expiry times from the stored timestamp.
     assert catalog.log_time - catalog.machine.status().log_time <= STAMP_MS
     assert catalog.applied[0] - entries < 10
     machine.start()

@@ -79,7 +79,9 @@ class PartitionedCluster(Trio):
         assert leader.answers[request].HasField("done"), leader.answers[request]
 
     def holders(self) -> dict[GroupId, set[NodeId | None]]:
-        """Return the voters of each stable partition, as applied by its leader."""
+        """Return the voters of each partition, according to its leader. Omit partitions that have
+        no leader, have learners, or are in the middle of a membership change.
+        """
         found: dict[GroupId, set[NodeId | None]] = {}
         for group in self.partitions:
             leader = self.leader(group)

@@ -56,7 +56,7 @@ def submit(cluster: Trio, group: GroupId, submission: wire.Submission) -> wire.R
 
 
 def transfer(cluster: Trio) -> wire.TransactionId:
-    """Prepare a transaction in the other group and return its ID."""
+    """Prepare a transaction that writes key "b" in the group OTHER, and return its ID."""
     session = submit(cluster, OTHER, wire.Submission(session_open=wire.SessionOpen()))
     identity = wire.TransactionId(number=b"t" * 16, primary=PRIMARY, not_after=5000)
     prepare = wire.Submission(
@@ -86,8 +86,11 @@ def other_value(cluster: Trio) -> bytes | None:
 
 
 def test_primary_finishes_participants_after_commit() -> None:
-    """An uncontended unlock may wait one tick to be batched, and so may the cleanup."""
+    """After the commit, the participant applies its write within one tick. One tick later, neither
+    group has anything left to send for the transaction.
+    """
     cluster = two_leaders()
+    # No client is waiting for the locks, so each step may wait one tick to be batched.
     commit(cluster, transfer(cluster))
     cluster.tick()
     assert other_value(cluster) == b"2"
@@ -119,7 +122,9 @@ def test_lost_call_or_response_is_retried(lost: type) -> None:
 
 
 def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
-    """A client may be waiting for the lock."""
+    """The call notifies a participant of a commit. The participant holds the transaction's locks
+    until the call succeeds, so a slow retry would block other clients.
+    """
     cluster = two_leaders()
     identity = transfer(cluster)
     nodes = {machine.identity: machine for machine in cluster.machines}
@@ -146,7 +151,9 @@ def test_call_to_busy_leader_is_retried_at_next_tick() -> None:
 
 
 def test_call_result_is_kept_until_log_has_capacity() -> None:
-    """Repeating the call while this log is full would fill the logs of the other groups."""
+    """Group PRIMARY gets a response from group OTHER, but its log is too full to record it. PRIMARY
+    must keep the response, because every repeated call would add an entry to OTHER's log.
+    """
     cluster = two_leaders(log_inflight_bytes_max=1)
     identity = transfer(cluster)
     lost: tuple[GroupId, type] = (OTHER, GroupCall)

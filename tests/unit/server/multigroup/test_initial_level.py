@@ -1,4 +1,7 @@
-"""New and restored clusters reach the feature level of their bootstrap record."""
+"""Tests that new and restored clusters reach the feature level with which they were created.
+
+The feature level is the version of the stored formats and commands that a cluster uses.
+"""
 
 from pathlib import Path
 

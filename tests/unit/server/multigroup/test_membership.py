@@ -65,7 +65,7 @@ def replace(name: str, new_name: str) -> wire.Submission:
 
 
 def join_machine(cluster: Trio, identity: NodeId, name: str) -> Machine:
-    """Add a new machine, let it join, and give it the bootstrap record."""
+    """Add a new node to `cluster`, complete its join, and return the node."""
     machine = cluster.add(identity)
     catalog_leader(cluster).turn(JoinRequested(identity, name, f"{name}:7400", 1))
     cluster.settle()
@@ -253,7 +253,10 @@ def test_all_machines_are_replaced_one_by_one() -> None:
 
 
 def create_orphan_replica(machine: Machine, replica: int) -> None:
-    """Create `replica` on `machine` with a heartbeat from a leader whose change is then lost."""
+    """Create a replica with ID `replica` on `machine` that is not a member of its Raft group.
+
+    This simulates a leader that contacted a new replica but never committed its addition.
+    """
     machine.turn(Received(11, (Envelope(GROUP, 1, replica, HeartbeatRequest(1, 0)),)))
     machine.settle()
     machine.sent = []
@@ -306,7 +309,9 @@ def test_new_node_does_not_assume_removal_after_quorum_loss() -> None:
 
 
 def test_removing_voter_whose_state_is_needed_is_rejected() -> None:
-    """The state could be lost with its last holder, even though a quorum of voters is up."""
+    """n3 has lost its data and is waiting for a snapshot. Removing n2 would leave only one copy of
+    the data, so the removal is rejected although all voters are up.
+    """
     cluster = trio()
     first, second, third = cluster.machines
     cluster.cut_off = {33}

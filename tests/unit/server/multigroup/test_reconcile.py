@@ -119,7 +119,9 @@ def test_replaced_voter_stays_until_new_node_has_caught_up() -> None:
 
 
 def test_voter_stays_while_too_few_would_remain() -> None:
-    """This also applies without a named replacement; a reachable voter is kept in preference."""
+    """Two of three voters are to be removed, but the new nodes have not caught up. The group keeps
+    three voters throughout, and removes the unreachable old voter first.
+    """
     wanted = placement(33, 44, 55)
     learners = next_step(THREE, wanted, set(), {1, 2, 3}, voters_min=3).configuration
     assert learners is not None
@@ -135,7 +137,9 @@ def test_voter_stays_while_too_few_would_remain() -> None:
 
 
 def test_new_node_stays_learner_while_replaced_node_has_seat() -> None:
-    """This occurs in the catalog group, which a node leaves last."""
+    """Node 44 replaces node 33, but the desired membership still lists 33. This happens in the
+    metadata group, because a departing node leaves all other groups first.
+    """
     wanted = placement(11, 22, 33)
     wanted.seats.append(Seat(identity=44, voter=True, replaces=33))
     *_, last = steps(THREE, wanted)
@@ -183,7 +187,9 @@ def test_random_placements_converge_with_intersecting_quorums(
 
 
 def assert_quorums_meet(one: Configuration, other: Configuration) -> None:
-    """Assert that the majorities of some half of each configuration overlap."""
+    """Assert that every quorum of `one` shares a voter with every quorum of `other`."""
+    # A joint configuration has two sets of voters and needs a majority of each. It is therefore
+    # enough that the majorities of one set from each configuration overlap.
     halves = [set(half) for half in (one.voters, one.outgoing) if half]
     others = [set(half) for half in (other.voters, other.outgoing) if half]
     assert any(

@@ -1,4 +1,7 @@
-"""The ReplicaManager turn by turn: its output, the durability rules for it, and rejections."""
+"""Tests for `ReplicaManager.turn`, which takes events and returns messages and disk writes.
+
+They check what it returns, which messages must wait for a disk sync, and which requests it rejects.
+"""
 
 import itertools
 from dataclasses import replace
@@ -443,7 +446,9 @@ def test_overlong_log_of_small_commands_is_compacted() -> None:
 
 
 def test_overlong_log_is_compacted_without_new_checkpoint() -> None:
-    """This occurs after a restart or rebuild; the follower accepts no entries until then."""
+    """A follower restarts with a log that is over its size limit and already covered by a
+    checkpoint. It accepts no entries until it compacts that log.
+    """
     cluster = trio()
     leader, follower, _ = cluster.machines
     for _ in range(20):
@@ -514,7 +519,10 @@ def test_stall_advances_log_time_by_at_most_one_election_timeout() -> None:
 
 
 def acknowledgements_of_put(leader: Machine, followers: list[Machine]) -> list[Event]:
-    """Return the leader's events after a put: its own sync, then each follower's response."""
+    """Propose a put and return its acknowledgements, as events to pass to `leader`.
+
+    The first event reports the leader's own disk sync. The others are the followers' responses.
+    """
     leader.propose(put(b"k"))
     (write,), leader.writes = leader.writes, []
     leader.wal.append(write.records)

@@ -223,7 +223,9 @@ def test_progress_request_is_answered_while_lagging() -> None:
 
 
 def test_progress_of_lagging_watch_excludes_newer_watch() -> None:
-    """Otherwise the client could resume the newer watch from a revision before its start."""
+    """Watch 1 is reading old events when watch 2 starts at the current revision. A notification of
+    watch 1's progress must not apply to watch 2, or the client could resume watch 2 too far back.
+    """
     machine = alone(dataclasses.replace(CONFIG, apply_commands_max=1))
     write(machine, *[put(b"x")] * 20)
     machine.watch(1, b"a", since=2)
@@ -245,7 +247,7 @@ def test_progress_is_sent_periodically() -> None:
 
 
 def test_compaction_sends_progress_to_idle_watch() -> None:
-    """The client must learn that it has all events before it can need to resume."""
+    """Without the notification, the client could later try to resume from a compacted revision."""
     machine = alone()
     machine.watch(1, b"a")
     write(machine, put(b"a"), put(b"x"))
@@ -321,7 +323,9 @@ def test_up_to_date_watch_reads_no_rows() -> None:
 
 
 def test_resumed_watches_share_history_reads() -> None:
-    """The watches resume from 1,000 revisions and are merged as they catch up."""
+    """10,000 watches start from 1,000 different past revisions. Watches that reach the same
+    revision must read the remaining history together.
+    """
     config = dataclasses.replace(CONFIG, entry_commands_max=10)
     machine = alone(config)
     for _ in range(100):

@@ -6,7 +6,9 @@ from kvorum_server.storage.record import ReplicaRetired
 
 
 def outbox(*, records: int, held: int) -> Outbox:
-    """Return an outbox with `records` records and a held message whose term is `held`."""
+    """Return an outbox with `records` log records. Unless `held` is 0, it also has one batch of
+    messages that waits for the disk sync, with `held` as its Raft term.
+    """
     result = Outbox()
     result.records = [ReplicaRetired(1, number + 1) for number in range(records)]
     result.held = [SendAfterSync(1, 1, held, (0, 0), [])] if held else []

@@ -1,4 +1,8 @@
-"""The times of backups, in a node's file and in the catalog."""
+"""Tests for how the time of each partition's last backup is stored and reported.
+
+The node that serves a backup writes the time to ``backups.json``. From feature level 5 on, the time
+is also replicated to all nodes.
+"""
 
 import math
 from dataclasses import replace

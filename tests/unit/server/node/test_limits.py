@@ -64,7 +64,9 @@ def test_each_adjustment_is_reported_with_reason() -> None:
 
 
 def frame_behind_others(message: Message) -> int:
-    """Return the largest frame size when `message` follows an almost full frame."""
+    """Encode a message that almost fills a frame, followed by `message`. Return the size in bytes
+    of the largest resulting frame.
+    """
     before = Entry(1, 1, EntryKind.COMMANDS, 0, 1, bytes(FRAME_BYTES_MAX - 3 * KIB))
     envelopes = [
         Envelope(1, 1, 2, AppendRequest(1, 0, 0, (before,), 0)),
@@ -88,7 +90,9 @@ def test_the_largest_append_fits_into_a_frame(payload_bytes: int) -> None:
 
 
 def test_the_largest_chunks_fit_into_a_frame() -> None:
-    """Cover many minimal rows, and one session row of the maximum size."""
+    """The test tries two snapshot chunks: one with many tiny rows, and one with a single
+    huge row.
+    """
     config, _ = make_consistent(Config(snapshot_chunk_bytes=HUGE, session_bytes_max=HUGE))
     meta = SnapshotMeta(LATE, LATE, LATE, Configuration.initial((LATE, LATE - 1, LATE - 2)))
     key_bytes = 12

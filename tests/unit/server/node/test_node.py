@@ -108,7 +108,9 @@ async def test_disk_failure_stops_node_with_error(tmp_path: Path) -> None:
 
 
 async def test_disk_failure_on_idle_node_is_detected(tmp_path: Path) -> None:
-    """The only write is the durability claim that the node makes on a tick."""
+    """No client writes anything. The node notices the failure when it records in its write-ahead
+    log how much of that log is durable, which it does even while idle.
+    """
 
     async def scenario(node: Node) -> None:
         break_disk(node)

@@ -33,10 +33,10 @@ async def wait_for_quota(served: LocalEtcdApi, *, exceeded: bool) -> None:
 
 
 async def rejected_with(put: Callable[[], Awaitable[str]], *parts: str) -> None:
-    """Wait until `put` returns an error text with all `parts`. Each API retries until its
-    deadline, and reports a timeout instead if the deadline interrupts a retry.
-    """
+    """Call `put` repeatedly until it returns an error text that contains all `parts`."""
 
+    # One attempt is not enough: the client retries a rejected put until its deadline, and may then
+    # report a timeout instead of the rejection.
     async def is_rejected() -> bool:
         error = await put()
         return all(part in error for part in parts)

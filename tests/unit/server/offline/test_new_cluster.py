@@ -36,7 +36,7 @@ from tests.unit.server.offline.offline_setup import (
 )
 
 LOST = 2
-"""A partition that had no replica on the survivor."""
+"""The ID of a partition that had no replica on the only surviving node."""
 
 THREE = Configuration.initial(MEMBERS)
 NEW_ID = b"new cluster id.."
@@ -191,7 +191,9 @@ def test_partition_without_local_replica_is_recreated_empty(tmp_path: Path) -> N
 
 
 def test_partition_with_empty_learner_counts_as_lost(tmp_path: Path) -> None:
-    """The leader added this learner and was lost before it sent any data."""
+    """The surviving node had just become a learner of the partition and had received no data yet.
+    Recovery must report all data of that partition as lost.
+    """
     learner = Configuration(
         voters=(1, 2),
         outgoing=(),
@@ -227,7 +229,9 @@ def test_revisions_start_above_all_earlier_ones(tmp_path: Path) -> None:
 
 
 def test_clock_behind_does_not_lower_revisions(tmp_path: Path) -> None:
-    """The clock may have been correct during an earlier recovery."""
+    """Recovery raises the revision to a value taken from the system clock. A second recovery with a
+    clock that is behind must not lower the revision.
+    """
     survivor(tmp_path, LOG)
     recovered(tmp_path)
     force_new_cluster(tmp_path, lambda _: NEW_ID.hex(), b"a third cluster.", revision=7)
@@ -238,7 +242,9 @@ def test_clock_behind_does_not_lower_revisions(tmp_path: Path) -> None:
 
 
 def test_transactions_with_lost_partition_are_listed_and_resolved(tmp_path: Path) -> None:
-    """One awaits the decision of a lost partition; another committed with a lost participant."""
+    """There are two transactions. The first is waiting for a lost partition to decide its outcome.
+    The second has committed, but some of its writes were in the lost partition.
+    """
     in_doubt = wire.TransactionId(number=b"w" * 16, primary=LOST, not_after=9_000)
     prepare = wire.Prepare(
         transaction=in_doubt,

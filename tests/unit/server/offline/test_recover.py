@@ -83,7 +83,9 @@ def test_a_skipped_entry_is_applied_as_an_empty_one(stopped: Path) -> None:
 
 
 def test_skipped_entry_is_compacted_immediately(stopped: Path) -> None:
-    """The partition may move to another node before the next regular checkpoint."""
+    """An operator has made this node skip a log entry. Other nodes would not skip it, so the entry
+    must be removed from the log before the partition can move to another node.
+    """
     rare_checkpoints = Config(
         segment_bytes=16 * KIB, checkpoint_entries=10_000, log_tail_entries=1000
     )

@@ -230,7 +230,7 @@ def test_revisions_may_begin_above_those_of_an_earlier_restore(tmp_path: Path) -
 
 
 def test_the_number_of_partitions_may_change(tmp_path: Path) -> None:
-    """Keys are redistributed by token, and their leases get new IDs."""
+    """Keys are assigned to the new partitions by their hash, and their leases get new IDs."""
     leases = [BackupLease(5, 2000, False, False), BackupLease(6, 2000, False, False)]
     items = [item._replace(lease=5) if item.key < b"k05" else item for item in ITEMS]
     second = BackupGroup(group=2, revision=500, index=600, term=2)
@@ -477,7 +477,9 @@ def test_restored_leases_keep_only_owners_that_the_cluster_knows(
 
 
 def test_large_values_are_restored_into_files_without_their_keys(tmp_path: Path) -> None:
-    """A file with both would overlap all others, so a large restore would need a full rewrite."""
+    """Large values must get RocksDB files of their own. A file that also held their keys would
+    overlap the key range of every other file, and RocksDB would have to rewrite them all.
+    """
     items = [item._replace(value=bytes(2000)) for item in ITEMS]
     file_of(tmp_path / "a.kvb", items, level=5)
     restore(restore_options(tmp_path), ignore_progress)

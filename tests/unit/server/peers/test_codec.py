@@ -101,7 +101,9 @@ def messages_of(kind: type[typing.Any]) -> st.SearchStrategy[typing.Any]:
 
 KINDS = typing.get_args(Message)
 HEARTBEATS = (HeartbeatRequest, HeartbeatResponse)
-"""Messages that are encoded in columns instead of envelopes."""
+"""The heartbeat message types. The codec encodes these in batches, with one list per field, whereas
+it encodes other messages one by one.
+"""
 envelopes = st.builds(
     Envelope,
     group=U32,

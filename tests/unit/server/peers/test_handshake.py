@@ -98,7 +98,9 @@ def test_rejection_includes_remedy(own: LocalNode, output: PeerHello, reason: st
 
 
 def test_nodes_with_different_srv_records_wait() -> None:
-    """HandshakeRejected would stop both nodes; NotExpected does not."""
+    """The error must be NotExpected, which lets the nodes retry. A plain HandshakeRejected would
+    stop both nodes.
+    """
     own = dataclasses.replace(FRESH, discovers=True)
     with pytest.raises(NotExpected, match="have found different SRV records; waiting"):
         validate_hello(own, hello(FRESH, initial_cluster_hash=b"x"))
@@ -137,7 +139,9 @@ def test_conflicting_consensus_options_are_rejected() -> None:
 
 
 def test_old_directory_copy_is_detected_by_log_end() -> None:
-    """A copy made during the current boot looks like a restart, with the next boot number."""
+    """A node that starts from a recent copy of its data directory looks like a normal restart. The
+    only difference is that its log ends before a position that the node reported earlier.
+    """
     known = hello(boot=5, process=77)
     end = LogPosition(segment=3, offset=900)
     restarted = hello(boot=6, process=78, recovered_end=end)
@@ -154,7 +158,9 @@ def test_old_directory_copy_is_detected_by_log_end() -> None:
 
 
 def test_late_hello_of_same_process_is_accepted() -> None:
-    """The process reconnects after its log has grown beyond the end recovered at startup."""
+    """A handshake states where the sender's log ended at startup. A process that reconnects has
+    written more since then, and must not be mistaken for an old copy of its data directory.
+    """
     known = hello(boot=5, process=77, recovered_end=LogPosition(segment=1, offset=100))
     validate_hello(MEMBER, known, known, reached=(1, 900))
     with pytest.raises(HandshakeRejected, match="is an old copy"):

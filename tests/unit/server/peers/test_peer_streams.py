@@ -84,7 +84,9 @@ def handshake(dialler: Node, contact: Contact, acceptor: Node) -> tuple[bool, bo
 
 
 def test_member_that_is_not_dialled_keeps_its_own_stream() -> None:
-    """The peer may not know its address, or may consider the previous stream alive."""
+    """Normally n2 would open the stream to n1, but a stream that n1 opens is kept too. n2 might
+    never dial, because it lacks n1's address or believes that an old stream is still open.
+    """
     node, peer = Node(), Node(name="n2", identity=2)
     contact = Contact("n2:7400", "n2", 2)
     assert not node.streams.has_to_dial(contact)
@@ -136,7 +138,9 @@ def test_new_node_stops_when_ip_address_has_wrong_node() -> None:
 
 @pytest.mark.parametrize(("cluster", "stops"), [(CLUSTER, True), (FOREIGN, False)])
 def test_removal_notice_is_accepted_only_from_own_cluster(cluster: Bootstrap, stops: bool) -> None:
-    """One member is enough, because most known members may be gone."""
+    """A node stops as soon as one member of its cluster reports that the node was removed. It
+    cannot wait for a majority, because most members that it knows might no longer exist.
+    """
     removed, member = Node(), Node(name="n2", identity=2)
     removed.others = [Contact(f"n{number}:7400", f"n{number}", number) for number in (2, 3, 4)]
     removed.streams.refresh()
@@ -156,7 +160,9 @@ def test_removed_node_of_older_release_gets_stream_error() -> None:
 
 
 def test_unknown_member_is_dialled_after_its_hello() -> None:
-    """No other member may be left to announce it."""
+    """The node takes the new member's address from that member's own handshake, because all the
+    members that could have passed on the address might be gone.
+    """
     node = Node()
     verdict = node.streams.accept(hello("n9", 9))
     assert (verdict.status, verdict.is_established) == ("", False), "this node must dial"
@@ -210,7 +216,9 @@ def test_hello_name_must_match_certificate_on_both_sides() -> None:
 
 
 def test_removed_node_is_recognized_by_certificate_name() -> None:
-    """The node may claim an identity other than the removed one."""
+    """A removed node is rejected even if it presents a new node ID, because its certificate still
+    has the removed name.
+    """
     node = Node()
     node.myself = dataclasses.replace(
         node.myself, removed=frozenset({9}), removed_names=frozenset({"n9"})
@@ -228,7 +236,9 @@ def test_removed_node_is_recognized_by_certificate_name() -> None:
 
 
 def test_removal_notice_requires_member_name() -> None:
-    """Otherwise any node with a certificate could claim the identity of a member."""
+    """The sender uses the node ID of a member but has a different name, so its notice must not stop
+    the node. Certificates prove only names, so any node could send a false ID.
+    """
     removed, other = Node(), Node(name="n9", identity=2)
     removed.others = [Contact("n9:7400", "n9", 2), Contact("n3:7400", "n3", 3)]
     removed.streams.refresh()

@@ -1,4 +1,7 @@
-"""A model cluster for planner tests, whose groups follow their placements on demand."""
+"""A model cluster for tests of the planner, which decides on which nodes each Raft group runs.
+
+Replicas move to the planned nodes only when `follow` is called.
+"""
 
 from collections import Counter
 
@@ -45,7 +48,10 @@ class PlannedCluster:
         return next_changes(self.roster, targets, nodes, connected=connected, moves_max=MOVES_MAX)
 
     def follow(self, group: GroupId) -> bool:
-        """Move `group` to its desired nodes and report that, unless a new voter is absent."""
+        """Move `group` to its planned nodes, record the move in the roster, and return True.
+
+        If one of the new voters is down, do nothing and return False.
+        """
         placement = self.roster.placements[group]
         voters = {seat.identity for seat in placement.seats if seat.voter}
         newcomers = voters - self.voters.get(group, set())

@@ -168,7 +168,9 @@ def test_key_query_is_rejected() -> None:
 
 @pytest.mark.parametrize(("level", "leaves"), [(1, True), (2, False)])
 def test_remove_drops_expected_node_before_member_of_same_name(level: int, leaves: bool) -> None:
-    """At level 1 both are removed, as in release 0.1.0."""
+    """Member n2 is to be replaced by a node of the same name that has not joined yet. Removing "n2"
+    cancels only the replacement. At feature level 1, it also removes the member, as in 0.1.0.
+    """
     catalog = Catalog()
     for identity, name in ((30, "n1"), (10, "n2"), (20, "n3")):
         catalog.do(Submission(set_member=member(identity, name, level)))

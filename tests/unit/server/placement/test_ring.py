@@ -83,7 +83,9 @@ def test_removing_node_moves_mainly_its_replicas(partitions: int, replicas: int)
 )
 @settings(max_examples=100, deadline=None)
 def test_heavier_nodes_hold_more(weights: list[int], partitions: int, replicas: int) -> None:
-    """The bounds apply only if feasible: a node cannot hold a partition twice."""
+    """Each node's share of the replicas follows its weight. The shares are not checked if a node is
+    so heavy that it would have to hold a partition twice.
+    """
     nodes = nodes_of(len(weights), weights=weights)
     placed = initial_placement(nodes, partitions, replicas)
     if max(weights) * replicas <= sum(weights):
@@ -132,7 +134,9 @@ def test_placement_is_independent_of_input_order(order: list[int], groups: list[
 
 
 def test_replacement_node_inherits_replicas() -> None:
-    """Both nodes have the same ring number, so even a fresh placement is the same."""
+    """The new node takes over the old node's `number`, which determines its positions on the hash
+    ring. It therefore gets the same replicas, even if the placement is computed from scratch.
+    """
     nodes = nodes_of(5)
     before = initial_placement(nodes, 32, 3)
     nodes[2] = RingNode(identity=7, number=nodes[2].number, zone=nodes[2].zone)

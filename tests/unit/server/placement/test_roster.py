@@ -51,7 +51,7 @@ class Scenario:
         return {seat.identity: seat.voter for seat in self.roster.placements[group].seats}
 
     def follow(self, group: int) -> None:
-        """Report that `group` has reached its placement."""
+        """Notify the roster that `group` now runs on the nodes that were planned for it."""
         placement = self.roster.placements[group]
         known = self.roster.reports.get(group)
         report = GroupReport(

@@ -28,7 +28,9 @@ from tests.unit.server.multigroup.manager_setup import CLIENT, GROUP, alone, del
 
 MACHINE = Harness().machine
 UNKNOWN_FIELD = b"\xf8\x07\x01"
-"""Field 127, a varint."""
+"""An encoded protobuf field (number 127, value 1). Appending it to an encoded message gives that
+message an unknown field.
+"""
 
 
 def admit_batch(

@@ -24,7 +24,8 @@ SLICED = dataclasses.replace(CONFIG, scan_slice_rows=2)
 
 
 def count_all() -> Query:
-    """Return a count that scans rows; the count of the whole partition would be cached."""
+    """Return a query that counts keys by scanning rows."""
+    # The range omits some keys, because the count of the whole partition is cached.
     return Query(range=wire.Range(key=b"\x02", range_end=b"\x00", count_only=True))
 
 
@@ -61,7 +62,10 @@ def test_a_read_sees_every_write_that_was_answered_before_it() -> None:
 
 
 def test_idle_group_reports_current_log_time() -> None:
-    """Transaction deadlines start from this time, so the last entry's time would be too old."""
+    """A reply carries the group's current clock time, not the timestamp of its last log entry.
+    Clients compute transaction deadlines from this time, so it must advance while the group is
+    idle.
+    """
     machine = alone()
     for _ in range(100):
         machine.now += CONFIG.tick_ms

@@ -81,7 +81,9 @@ STATE_CHECK_CONFIG = replace(CONFIG, state_hash_interval_ms=500)
 
 
 def compared(cluster: Trio) -> Machine:
-    """Write some keys, complete one comparison and return the leader."""
+    """Write some keys, wait until the replicas have compared their states, and return the
+    leader.
+    """
     leader = cluster.machines[0]
     for number in range(4):
         leader.propose(put(b"key%d" % number))
@@ -137,7 +139,9 @@ def test_lost_hashes_are_resent_limited_times() -> None:
 
 
 def test_leader_with_disputed_state_sends_no_snapshot() -> None:
-    """The leader's state may be the corrupt one, and a snapshot would give it a quorum."""
+    """The leader and one follower have different states, and either could be corrupt. A snapshot
+    would copy the leader's state to the third replica and make that state the majority.
+    """
     config = replace(STATE_CHECK_CONFIG, checkpoint_entries=10, log_tail_entries=0, log_bytes_max=1)
     cluster = trio(config)
     leader, follower, away = cluster.machines

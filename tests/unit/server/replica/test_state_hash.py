@@ -1,4 +1,7 @@
-"""The state hash depends only on the rows, not on their space or on slicing."""
+"""Tests for the hash with which replicas compare their states.
+
+The hash must not depend on a replica's storage key prefix, or on how many rows are hashed per step.
+"""
 
 from random import Random
 
@@ -103,7 +106,9 @@ def test_hash_is_unaffected_by_later_writes() -> None:
 
 
 def test_every_shared_row_counts() -> None:
-    """Changing, deleting or adding any shared row changes the hash."""
+    """Changing, deleting or adding any row that all replicas must have in common changes
+    the hash.
+    """
     state = State()
     work(state, seed=3)
     while state.collect_garbage(slices=1):

@@ -43,9 +43,11 @@ SMALL = Config(
 )
 KEYS = 300
 
+# An estimate. It allows for 16 commands plus one more log entry, at five rows per written key. It
+# adds 40 rows for range reads, 16 single keys, and some rows for compaction and a snapshot.
 WORK_MAX = 250
-"""Rows that a turn may touch under SMALL: 16 commands plus one entry, five rows per written key, 40
-range rows, 16 keys, and some rows for compaction and a snapshot.
+"""The maximum number of rows that one call of `ReplicaManager.turn` may read and write with the
+configuration SMALL.
 """
 
 FIRST, END = b"\x01", b"\x00"

@@ -48,7 +48,9 @@ def test_log_without_newest_segments_is_corrupt(lost: int) -> None:
 
 
 def test_extent_applies_only_to_boot_that_wrote_it() -> None:
-    """Release 0.1.0 counts boots but writes no extent file, and may need fewer segments."""
+    """The file ``extent`` records the newest log segment. Release 0.1.0 does not update that file,
+    so the file is ignored if the node has started again since it was written.
+    """
     disk = filled()
     _, recovered = opened(disk)
     newest = max(segments(disk))

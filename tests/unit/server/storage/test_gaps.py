@@ -60,7 +60,9 @@ def test_too_many_gaps_are_forgotten() -> None:
 
 @pytest.mark.parametrize("seed", slow_after(3, range(10)))
 def test_scans_read_the_same_rows_with_and_without_gaps(tmp_path: Path, seed: int) -> None:
-    """Write and delete runs long enough to create gaps, and compare with a dict."""
+    """A *gap* is a range of deleted keys that scans skip. The test writes and deletes random key
+    ranges to create gaps, and compares the scans with a dict.
+    """
     generator = random.Random(seed)
     engine = RocksEngine(tmp_path / "rows", Config())
     rows: dict[bytes, bytes] = {}

@@ -29,7 +29,10 @@ ENTRIES = tuple(Entry(index, 1, EntryKind.NO_OP, index, 1, b"") for index in ran
 
 
 def state_of(*records: Record) -> LogState:
-    """Return the state after ten entries of replica 1 in space 5, followed by `records`."""
+    """Return the state of a write-ahead log that holds ten entries of replica 1 and then `records`.
+
+    The replica is created with the storage key prefix (`space`) 5.
+    """
     state = LogState(identity=11, boot=1)
     for record in (ReplicaCreated(1, 1, 5, TRIO), EntriesAppended(1, 1, ENTRIES), *records):
         assert state.contradiction(record) is None

@@ -1,4 +1,6 @@
-"""The manual compaction of the RocksDB engine: returned space, free space and cancellation."""
+"""Tests for manual RocksDB compaction: how much disk space it frees, how it behaves on an almost
+full disk, and its cancellation.
+"""
 
 import random
 import threading

@@ -1,4 +1,7 @@
-"""The overlay buffers a turn's rows: commands see them, and the engine gets one write."""
+"""Tests for `Overlay`, which buffers changed rows in memory.
+
+Later commands see the buffered rows, and a flush passes them to the storage engine in one write.
+"""
 
 import random
 from collections.abc import Mapping

@@ -170,7 +170,9 @@ def test_mutated_body_decodes_or_raises_corrupt_record(record: Record, data: st.
 
 
 ANY_BYTES = (ReplicaRetired, BootstrapRecord, ClusterRecovered)
-"""Records whose truncated body still decodes; only checksums protect them."""
+"""The record types whose body can still be decoded after it is truncated. Only the log's checksums
+detect such a truncation.
+"""
 
 
 @given(records.filter(lambda record: not isinstance(record, ANY_BYTES)))

@@ -9,7 +9,9 @@ CONFIGURATION = Configuration.initial((11, 22, 33))
 
 
 def test_entries_that_survive_an_installation_in_memory_survive_it_on_disk() -> None:
-    """Entries 6 to 10 match the leader's log and stay, but the record drops them from disk."""
+    """Entries 6 to 10 stay in memory when a snapshot at index 5 is installed. The installation
+    discards all entries on disk, so these five must be written again.
+    """
     log = Log(start=(0, 0), start_stamp=0, configuration=CONFIGURATION, entries=())
     disk = LogState(identity=11, boot=1)
     disk.apply(ReplicaCreated(1, 1, 1, CONFIGURATION))

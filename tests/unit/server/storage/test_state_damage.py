@@ -44,7 +44,7 @@ def flip_a_row(machine: Machine) -> None:
 
 
 def found(machine: Machine, name: str) -> int:
-    """Return the number of logged transitions named `name`."""
+    """Return how many times `machine` has logged the replica state change `name`."""
     return sum(transition.name == name for transition in machine.transitions)
 
 
@@ -63,7 +63,9 @@ def assert_same_state(cluster: Trio, one: Machine, other: Machine) -> None:
 
 
 def lose_the_state(machine: Machine) -> None:
-    """Delete all rows of a machine and keep its log."""
+    """Delete all rows from the storage engine of the node `machine`, but keep its
+    write-ahead log.
+    """
     for space in machine.engine.spaces():
         machine.engine.drop(space)
     machine.engine.flush()

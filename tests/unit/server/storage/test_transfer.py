@@ -69,7 +69,10 @@ def caught_up(cluster: Trio, machine: Machine) -> bool:
 
 
 def one_crashed_half_way() -> tuple[Trio, Machine, int]:
-    """Return a cluster, a node restarted with a partial snapshot, and that snapshot's space."""
+    """Crash and restart a node while it receives a snapshot.
+
+    Return the cluster, that node, and the storage key prefix (space) of the partial snapshot.
+    """
     cluster, _, behind = one_fell_behind()
     cluster.message_filter = lambda sent: [
         one for one in sent if not isinstance(one[2].message, SnapshotResponse)
@@ -223,7 +226,9 @@ def test_a_crash_in_the_middle_of_a_transfer_leaves_no_rows() -> None:
 
 
 def test_space_is_not_reused_while_crash_could_restore_its_rows() -> None:
-    """The rows were dropped at startup, but the drop is not durable yet."""
+    """A *space* is the key prefix of a replica's rows. The node deletes a partial snapshot at
+    startup, but a crash could undo that deletion, so the next snapshot needs a different space.
+    """
     cluster, behind, space = one_crashed_half_way()
     assert caught_up(cluster, behind)
     assert behind.replica.space > space

@@ -37,7 +37,9 @@ from tests.unit.server.storage.wal_setup import (
 
 
 def log_with_claims(disk: SimulatedDisk) -> Position:
-    """Write three fully claimed segments and return the claimed end."""
+    """Write a log of three segments and return the position up to which it is *claimed*, that is,
+    recorded in the log itself as durable.
+    """
     log = log_of_one_group(disk)
     for index in range(1, 9):
         persisted(log, entries(index, index, size=900))
@@ -49,7 +51,9 @@ def log_with_claims(disk: SimulatedDisk) -> Position:
 
 
 def used_positions(disk: SimulatedDisk, end: Position) -> list[Position]:
-    """Return every position below `end` that belongs to a prefix or a write."""
+    """Return the position of every byte before `end` that is part of a segment header or
+    a write.
+    """
     positions = []
     for number in range(1, end.segment + 1):
         data = disk.open(segment_name(number)).read(0, 1 << 20)
@@ -200,7 +204,10 @@ def torn_log() -> SimulatedDisk:
 
 
 def started(disk: SimulatedDisk, error: OSError, *, fails_at: int) -> int:
-    """Open and close the log, failing operation `fails_at`; return the operation count."""
+    """Open and close the log, and return the number of disk operations attempted.
+
+    The disk operation with the number `fails_at`, counting from 1, raises `error`.
+    """
     operations = 0
 
     def inject_failure(_: str) -> None:

@@ -27,7 +27,9 @@ from tests.unit.server.kv.watch_harness import WatchedMachine
 from tests.unit.server.multigroup.manager_setup import CONFIG, GROUP, Trio
 
 TIGHT = dataclasses.replace(SMALL, segment_bytes=CONFIG.segment_bytes, apply_commands_max=1)
-"""A minimal budget per turn, so that watches constantly fall behind."""
+"""A configuration in which a node does very little work per step, so that watches constantly fall
+behind.
+"""
 
 
 @dataclass(frozen=True)

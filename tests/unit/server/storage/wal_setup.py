@@ -39,7 +39,9 @@ def entries(first: int, last: int, *, term: int = 1, size: int = 10) -> EntriesA
 
 
 def cut(index: int) -> list[Record]:
-    """Return the records of a checkpoint of group 1 and the following compaction."""
+    """Return the write-ahead log records that checkpoint group 1 and truncate its log at
+    `index`.
+    """
     return [CheckpointTaken(((1, index),)), LogCut(1, 1, index, 1, index * 10, MEMBERS)]
 
 

@@ -1,4 +1,4 @@
-"""Caller identification behind the listener, and its shutdown."""
+"""Tests for how request handlers identify their caller, and for closing the listener."""
 
 import asyncio
 import socket
@@ -54,7 +54,9 @@ async def test_closed_connections_are_counted() -> None:
 
 
 async def test_close_does_not_wait_for_just_closed_connection() -> None:
-    """The callbacks of the connection have not run yet, and `close` does not let them run."""
+    """A connection has just closed, but its callbacks have not run, so the listener still lists it.
+    `close` must let those callbacks run, or it would loop forever.
+    """
 
     class Gone:
         def __init__(self) -> None:

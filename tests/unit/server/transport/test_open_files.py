@@ -14,7 +14,7 @@ ALL_PORTS = Config(http_listen="localhost:1", dns_listen="localhost:2", dns_conn
 
 
 class Warnings(list[tuple[object, object]]):
-    """An operator log that records the limit and the count of each warning."""
+    """A fake logger that records the ``limit`` and ``count`` fields of each open-files warning."""
 
     def warning(self, event: str, /, **details: object) -> None:
         self.append((details["limit"], details["count"]))

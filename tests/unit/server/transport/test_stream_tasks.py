@@ -1,4 +1,4 @@
-"""Backpressure between a queued stream and a real connection."""
+"""Tests that outgoing frames stay in a stream's send queue while the client is not reading."""
 
 import asyncio
 from collections.abc import Callable
@@ -28,7 +28,9 @@ class OneFramePerItem(QueuedStream[bytes]):
 async def test_single_frames_stay_queued_while_the_client_does_not_read(
     dial: Callable, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Only queued items count against a client's limits, so the transport must not absorb them."""
+    """The server queues frames one at a time. They must not pile up in the transport's buffer,
+    because only frames in the queue count toward the client's memory limit.
+    """
     # grpcio would otherwise enlarge its window, and buffer frames, depending on the timing.
     options = (*grpc_stream.OPTIONS, ("grpc.http2.bdp_probe", 0))
     monkeypatch.setattr(grpc_stream, "OPTIONS", options)

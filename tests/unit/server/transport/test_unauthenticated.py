@@ -70,7 +70,9 @@ def test_largest_buffer_is_evicted_at_memory_limit() -> None:
 
 @pytest.mark.parametrize("known", [3, 4])
 def test_file_limit_is_enforced(known: int) -> None:
-    """Authenticated connections may use all files; new connections are then dropped."""
+    """If authenticated connections use all allowed file descriptors, a new connection is
+    dropped.
+    """
     harness = TrackerHarness(files_max=4)
     for number in range(known):
         harness.enter(str(number), "10.0.0.1")

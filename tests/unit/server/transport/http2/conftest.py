@@ -9,7 +9,7 @@ from tests.unit.server.transport.http2.link import MIB, Link, Node
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest) -> Iterator[Node]:
-    """Yield a node. If the test's module sets BUDGET_BYTES, both budgets have that size."""
+    """Yield a `Node`. A test module can set BUDGET_BYTES to limit its request and reply memory."""
     size = getattr(request.module, "BUDGET_BYTES", 64 * MIB)
     node = Node(request_bytes=size, reply_bytes=size)
     yield node

@@ -12,10 +12,11 @@ KINDS = {b"open": UNARY_OPEN, b"stream": STREAMING, b"plain": PLAIN}
 
 
 class Handler:
-    """Records what a call delivers. The path is ``/KIND/ACTION``.
+    """A call handler that records the messages that it receives. The path is ``/KIND/ACTION``.
 
-    The action ``echo`` returns each message. ``download`` sends messages of the requested size for
-    as long as it may. Any other action leaves the response to the test.
+    The action ``echo`` returns each message. ``download`` sends the requested number of messages of
+    the requested size, and pauses while the call cannot send. Any other action leaves the response
+    to the test.
     """
 
     def __init__(self, call: Call, action: bytes) -> None:
@@ -54,7 +55,7 @@ class Handler:
 
 
 class Node:
-    """The budgets and the clock that connections share."""
+    """The clock and the request and reply memory limits that a server's connections share."""
 
     def __init__(self, *, request_bytes: int = 64 * MIB, reply_bytes: int = 64 * MIB) -> None:
         self.requests = RequestBudget(request_bytes)

@@ -125,7 +125,9 @@ def test_clients_that_read_a_trickle_cannot_keep_the_budget(node: Node, stream_i
 
 
 def test_busy_downloads_do_not_starve_a_new_client(node: Node) -> None:
-    """Each of the downloads would refill the budget as soon as it has freed a part."""
+    """All connections share one memory limit for replies. The running downloads always have more to
+    send, so they could take all freed memory before the new client gets any.
+    """
     busy = [node.connect(window=0) for _ in range(8)]
     for link in busy:
         download(link, 32 * KIB, 10_000)
