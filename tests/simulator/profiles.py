@@ -22,12 +22,16 @@ Profile = Callable[[Options], Options]
 
 
 def general_swarm(options: Options) -> Options:
-    """Return the options unchanged."""
+    """Use the default profile, which keeps all of the seed's random options."""
     return options
 
 
 def no_faults(options: Options) -> Options:
-    """Disable scheduled faults, watches and leases, but keep the network quality and crash mix."""
+    """Disable scheduled faults, watches and leases.
+
+    Packet loss and network delays are unchanged. So are the options that select the kind of a
+    crash, which apply if another profile enables crashes again.
+    """
     faults = {option.name: 0 for option in fields(options) if option.name.endswith("_every")}
     changes: dict[str, Any] = {**faults, "corruption": 0.0, "overthrow": 0.0, "clock_drift": 0.0}
     usual: dict[str, Any] = {
@@ -77,7 +81,10 @@ def slow_commit_points(options: Options) -> Options:
 
 
 def slow_decisions(options: Options) -> Options:
-    """Like ``working_cluster``, with slow disks so that reads retry while a decision spreads."""
+    """Like ``working_cluster``, with slow disks and four partitions.
+
+    A commit then takes long to reach all partitions, so reads of its keys must retry.
+    """
     return replace(
         working_cluster(options), partitions=4, sync_mean=30 * MILLISECOND, liveness=60 * SECOND
     )
@@ -237,7 +244,10 @@ def frequent_snapshots(options: Options) -> Options:
 
 
 def long_absences(options: Options) -> Options:
-    """Make an absent node miss more than a frame of entries, all still in the others' logs."""
+    """Make a crashed node miss more log entries than fit in one network frame.
+
+    The other nodes keep those entries in their logs, so the node catches up without a snapshot.
+    """
     base = short_elections(options)
     config = replace(
         base.config,
@@ -325,9 +335,11 @@ def many_leases(options: Options) -> Options:
 
 
 def quiet_successions(options: Options) -> Options:
-    """Write rarely, so that only heartbeats carry log time.
+    """Write rarely, and change leaders and restart nodes often.
 
-    The next leader has often just restarted and lost the log time that it last received.
+    This tests *log time*, the replicated clock by which leases expire. Between writes, followers
+    learn it only from heartbeats and forget it when they restart. With this profile, a new leader
+    has often just restarted.
     """
     return replace(
         working_cluster(options),
@@ -577,7 +589,10 @@ PROFILES = (
     first_feature_level,
     paxos,
 )
-"""All profiles, for the command line and the control tests."""
+"""All profiles that the command line offers.
+
+``test_mutants.py`` checks that a cluster without injected bugs passes with each of them.
+"""
 
 
 def together(*profiles: Profile) -> Profile:

@@ -40,7 +40,7 @@ LIVENESS_STEP = 50 * MILLISECOND
 EXIT_TIMEOUT = 2 * SECOND
 """The time allowed for processes to exit. A client closes within a second."""
 LAST_OPERATIONS = 5
-"""The number of operations that each client must complete after a repair."""
+"""The number of operations that each client must complete after the faults are repaired."""
 
 OPEN: "set[Simulation]" = set()
 """The simulations whose processes may still have unfinished coroutines."""
@@ -79,7 +79,10 @@ class Simulation:
         self.nemesis = Nemesis(self.cluster, random.Random(f"{seed} nemesis"))
 
     def run(self) -> None:
-        """Run both phases and the final checks. Raise an exception on any failure."""
+        """Run the workload with faults, repair the faults, and check the results.
+
+        Raise an exception on any failure.
+        """
         self.cluster.start()
         if self.options.auth_toggle_every:
             self._raise_level(USERS_LEVEL)
@@ -142,9 +145,10 @@ class Simulation:
                 self.cluster.compare_rows(node, group)
 
     def _check_liveness(self, core: Sequence[Node] | None) -> None:
-        """Run until the clients finish and the nodes converge, within the liveness bound.
+        """Run until the clients finish a few more operations and the replicas converge.
 
-        If `core` is given, only those nodes must converge.
+        `core` lists the nodes that must converge, or is None for all nodes. Raise Violation if this
+        takes longer than ``Options.liveness``.
         """
         for client in self.cluster.clients:
             client.faults_stopped = True

@@ -83,7 +83,7 @@ def tagged(operation: Any) -> Any:
 
 
 def untagged(outcome: model.Outcome) -> model.Outcome:
-    """Return `outcome` without ``TAG`` in the keys of its items."""
+    """Return `outcome` with the key prefix ``TAG`` removed from the keys of its items."""
     match outcome:
         case model.Found(_, items):
             plain = (replace(item, key=item.key.removeprefix(TAG)) for item in items)

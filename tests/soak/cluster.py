@@ -66,7 +66,10 @@ class SoakCluster(GuardedCluster):
             await self._restart(node)
 
     async def restart_two(self) -> None:
-        """Restart the nodes one at a time, except the one that keeps running to expose leaks."""
+        """Restart two of the three nodes, one at a time.
+
+        Every call skips the same node, so that its memory and resource leaks can accumulate.
+        """
         for node in await self._restartable():
             await self._restart(node)
 

@@ -42,7 +42,7 @@ from tests.soak.evidence import APIS, Note, Recorder
 
 WORKERS_PER_API = 2
 WORKER_RATE, DOCUMENT_RATE, TRANSFER_RATE, VISITOR_RATE, LEASE_RATE = 6.0, 6.0, 1.0, 0.25, 0.25
-"""Rounds per second."""
+"""The iterations per second of each task that runs the named workload."""
 
 DATA = "data/"
 """The prefix of the keys that are spread over all partitions."""
@@ -237,7 +237,7 @@ class Load:
         await self._kv.run_transaction(move, protocol="3pc" if number % 2 else "2pc")
 
     async def _visit(self, _: int) -> None:
-        """Connect a new client with a certificate, and verify the accounts under a lock."""
+        """Connect a new client, acquire a lock, and check that all bank balances sum to zero."""
 
         async def read(transaction: kvorum.Transaction) -> dict[str, int]:
             accounts = transaction.scan(prefix=f"{DATA}account/")

@@ -1,4 +1,7 @@
-"""A soak run that is too short for trends, but performs every operation on real nodes."""
+"""A short soak run that performs every operation on real nodes.
+
+It checks only correctness, because it is too short to measure growth in memory or disk usage.
+"""
 
 from pathlib import Path
 

@@ -16,16 +16,22 @@ SECOND_NS = 1_000_000_000
 TRENDS_MINUTES_MIN = 5
 """A shorter run reaches no steady state, so only its correctness is checked."""
 WARM_UP = 0.5
-"""The fraction at the start of the first and the last third that is not compared."""
+"""The fraction of a measurement period that is skipped at its start, to let metrics settle.
+
+The two measurement periods are the first and the last third of the run.
+"""
 RECOVERY_NS = 10 * SECOND_NS
-"""How long a disruption lasts after its operation. Leaderships move back during this time."""
+"""How long errors and slow calls are ignored after a planned disruption, such as a restart.
+
+During this time, partitions move back to their preferred leaders.
+"""
 P99_SLICES_MAX = 5
 FINDINGS_PER_CHECK_MAX = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Tolerance:
-    """The growth that a metric may show: a fraction of its first value or an amount, if larger."""
+    """How much a metric may grow during a run: ``max(fraction * initial value, amount)``."""
 
     fraction: float
     amount: float
@@ -103,10 +109,11 @@ def verdict_of(evidence: Evidence) -> Verdict:
 
 
 def watch_findings(history: Sequence[Record], events: Sequence[Event]) -> Iterator[str]:
-    """Yield a message for each lost, repeated or reordered event.
+    """Yield a message for each watch event that was lost, repeated or reordered.
 
-    Each watcher must have received every acknowledged put. Deletes, increments and writes with an
-    unknown outcome are covered by the versions of the keys and by comparing the watchers.
+    Each watcher must have received every acknowledged put. Two more checks find errors in the
+    events of other writes: a key's version must not skip or repeat a number, and all watchers must
+    have received the same events.
     """
     puts = [put for record in history for put in _acknowledged_puts(record)]
     streams = {

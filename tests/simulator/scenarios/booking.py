@@ -1,4 +1,4 @@
-"""A scenario in which transactions book one of three places after checking that one is free.
+"""A scenario in which transactions book one of three seats after checking that one is free.
 
 A booking is a new key in any partition. Two transactions that both see one free place write
 different keys, so only the range that both scanned reveals their conflict (a *phantom*).
@@ -23,7 +23,10 @@ class Booking:
         self._tracker = TransactionTracker(run)
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Book a place if one is free and otherwise release one, or only read."""
+        """Run a transaction that books a seat, or cancels a booking if all seats are taken.
+
+        One in five transactions only reads the bookings.
+        """
         guest = self._generator.choice(GUESTS)
         is_read_only = self._generator.random() < 0.2
         taken: list[str] = []
@@ -42,6 +45,6 @@ class Booking:
         check_capacity(taken, CAPACITY)
 
     async def check(self, kv: AsyncClient) -> None:
-        """Check that the places are not overbooked."""
+        """Check that there are at most ``CAPACITY`` bookings."""
         await self._tracker.settle(kv)
         check_capacity([item.key.decode() async for item in kv.scan(prefix=PREFIX)], CAPACITY)

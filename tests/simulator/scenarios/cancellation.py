@@ -41,7 +41,11 @@ class Canceller:
         return self.awaits >= self.at
 
     def on_await(self, awaited: asyncio.Future[Any] | None) -> None:
-        """Handle an await. `awaited` is None if the task only yields to the loop."""
+        """Count an await of the running task, and cancel the task if this is await number `at`.
+
+        `awaited` is the future that the task waits for, or None if it only yields to the event
+        loop.
+        """
         self.awaits += 1
         last = self.at + (self.moment is CancelPoint.TWICE)
         if not self.at <= self.awaits <= last:

@@ -1,8 +1,12 @@
-"""A scenario with counters of every mode and with updates that may leave the key unchanged.
+"""A scenario that tests the client library's counters and its ``update`` method.
 
-Every acknowledged addition must be in the sum, and none may count twice. An update that leaves the
-key unchanged must see every addition that finished before it, although the tasks of one client
-reuse each other's reads. Only one process may succeed in claiming an unclaimed key.
+It checks three guarantees:
+
+* In each counter mode (atomic, optimistic, pessimistic and striped), every acknowledged addition is
+  in the sum, and none counts twice.
+* An ``update`` that only reads its key sees every addition that finished before it. This is at risk
+  because concurrent updates of one client can share a read.
+* If several processes use ``update`` to create the same key, only one succeeds.
 """
 
 from typing import get_args
@@ -27,7 +31,7 @@ class Counters:
         self._claimed: dict[str, bytes] = {}
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Add to a counter, or occasionally read or claim a key."""
+        """Add to a counter or, less often, read a counter or try to create a key that is absent."""
         match self._generator.randrange(6):
             case 0:
                 await self._read(kv)

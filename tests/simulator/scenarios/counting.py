@@ -1,7 +1,8 @@
-"""A scenario without recipes, with exact counts and accounts whose sum is constant.
+"""A scenario that checks that basic writes are applied exactly once.
 
-An act is a server-side increment, a client-side compare-and-set, a txn that moves money, or a
-multi-key put. A call that succeeds must be applied once, and a rejected call must not be applied.
+Each step of a client is a server-side increment, a client-side compare-and-set, a txn that moves
+money between accounts, or a multi-key put. A call that succeeds must be applied once, and a
+rejected call must not be applied. The sum of the accounts must stay constant.
 """
 
 from kvorum._client import AsyncClient
@@ -18,7 +19,7 @@ ACCOUNTS_COUNT = 3
 
 
 class Counting:
-    """The counting scenario."""
+    """A scenario in which clients increment keys and move money, and the totals must be exact."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator

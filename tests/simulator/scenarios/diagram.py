@@ -40,7 +40,7 @@ from tests.simulator.world.scheduler import MILLISECOND
 COLUMN = 30
 """Characters between the lines of two nodes."""
 BEHIND_MS = range(5, 60, 2)
-"""The candidate times between the lagging follower's last message and the leader's crash."""
+"""The delays to try, in milliseconds, between disconnecting a follower and crashing the leader."""
 PROTOCOLS = ("raft", "paxos")
 
 
@@ -203,11 +203,12 @@ def draw_put(protocol: str) -> list[str]:
 
 
 def draw_dead_leader(protocol: str) -> list[str]:
-    """Draw the election after a leader crashes while one follower lags.
+    """Draw the election after a leader crashes while one follower lags behind.
 
-    The lag is the shortest that shows the documented difference: Multi-Paxos elects the lagging
-    follower, and Raft elects the other one.
+    The diagram shows that Multi-Paxos elects the lagging follower, whereas Raft elects the other
+    follower.
     """
+    # Use the shortest lag at which the two protocols elect different followers.
     for behind_ms in BEHIND_MS:
         drawn = {each: _dead_leader(each, behind_ms) for each in PROTOCOLS}
         if "<-no" in drawn["raft"][2] and any("--what follows" in line for line in drawn["paxos"]):

@@ -1,7 +1,8 @@
-"""A leader election scenario, in which each token has one leader.
+"""A scenario in which clients compete in an election of the client library.
 
-Leaders proclaim values and read them back. Observers may miss leaders, but must see them in token
-order.
+Each elected client gets a fencing token, a number that must increase with every new leader. Leaders
+publish values and read them back. Observers may miss a leader, but must never see an older token
+after a newer one.
 """
 
 import asyncio
@@ -50,10 +51,11 @@ class Electing:
                     await asyncio.sleep(self._generator.expovariate(1 / 0.05))
 
     async def _observe(self, kv: AsyncClient, process: Process) -> None:
-        """Observe with a timeout, because no other process may be left to cause a change."""
+        """Observe the election's leaders briefly, and check that fencing tokens never decrease."""
         newest = 0
         async with aclosing(kv.election(NAME).observe()) as leaders:
             with suppress(TimeoutError):
+                # Without a timeout, this could wait forever if no candidate is left.
                 async with asyncio.timeout(self._generator.choice((0.1, 2.0))):
                     async for leader in leaders:
                         if leader is not None:

@@ -1,4 +1,7 @@
-"""A party scenario: present members are listed, and those that left or crashed are not."""
+"""A scenario that tests ``kv.party``, the client library's group membership API.
+
+The member list must include the clients that have joined, and not those that left or crashed.
+"""
 
 import asyncio
 from contextlib import aclosing
@@ -13,13 +16,13 @@ NAME = "garden"
 
 
 class Gathering:
-    """The party scenario."""
+    """A scenario in which clients join and leave a membership group (``kv.party``)."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Join the party, check its members, wait and leave."""
+        """Join the membership group, check its member list, wait briefly and leave."""
         party = kv.party(NAME, ttl=TTL)
         async with party.join(process.name) as presence:
             token = presence.token
@@ -39,6 +42,6 @@ class Gathering:
             await asyncio.sleep(self._generator.expovariate(1 / 0.1))
 
     async def check(self, kv: AsyncClient) -> None:
-        """Check that no member remains."""
+        """Check that the membership group is empty after all clients have exited."""
         members = await kv.party(NAME).members()
         require(members == (), f"all members have left, but the party still lists {members}")

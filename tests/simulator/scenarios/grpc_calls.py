@@ -1,8 +1,9 @@
 """A scenario of gRPC clients that call any node through its HTTP/2 server and gateway.
 
-Processes send bursts of unary calls with deadlines, cancellations and request ids. Some watch while
-they write, and read slowly. At the end, each partition's history must be linearizable, every watch
-must have received each event once and in order, and all budgets and limits must be back at zero.
+Client processes send bursts of unary calls with deadlines, cancellations and request ids. Some
+watch while they write, and read slowly. At the end, each partition's history must be linearizable,
+and every watch must have received each event once and in order. The nodes must have released all
+buffers, calls and watches.
 """
 
 import asyncio
@@ -42,7 +43,10 @@ READ_PAUSES_SECONDS = (0.0, 0.0, 0.05, 0.3)
 CATCH_UP_SECONDS = 2.0
 """How long a workload step waits for its watch."""
 SETTLE_SECONDS = 20
-"""How long each of the three final conditions may take."""
+"""The timeout of each wait at the end of the scenario.
+
+The scenario waits for watches to catch up, nodes to release resources, and connections to close.
+"""
 POLL_SECONDS = 0.05
 
 
@@ -81,7 +85,10 @@ class GrpcCalls:
     # --- Workload ---
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Send a burst of calls, or several during a watch. `kv` only provides the partitions."""
+        """Send a burst of concurrent gRPC calls, or sometimes several bursts with a watch open.
+
+        The SDK client `kv` is used only to look up the partition of each key.
+        """
         self._table = self._table or await kv._caller.table("act", None)
         if self._generator.random() < WATCH_CHANCE:
             await self._watch(self._user(process))
@@ -118,7 +125,10 @@ class GrpcCalls:
             _stop(following)
 
     def _take_watch(self) -> GrpcWatch:
-        """Return an unused watch, or a new one that starts now or in the past."""
+        """Return a watch for the caller to read: at random, an idle existing one or a new one.
+
+        A new watch starts at the current revision or at an earlier one.
+        """
         generator = self._generator
         self._idle_watches = [one for one in self._idle_watches if not one.is_compacted]
         if self._idle_watches and generator.random() < 0.6:
@@ -133,7 +143,10 @@ class GrpcCalls:
         return self._watches[-1]
 
     async def _catch_up(self, watch: GrpcWatch, seconds: float) -> bool:
-        """Return whether `watch` passes all acknowledged writes within `seconds`."""
+        """Wait up to `seconds` for `watch` to receive the events of all writes acknowledged so far.
+
+        Return False on timeout.
+        """
         target = dict(self._acknowledged)
         return await _wait_until(lambda: watch.has_passed(target), seconds)
 
@@ -183,10 +196,11 @@ class GrpcCalls:
 
 
 def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Applied]:
-    """Return the commands in the form in which the witness can match them to gRPC calls.
+    """Return a copy of the `applied` commands that can be compared with the calls in `history`.
 
-    Callers do not know the gateway's sessions, so commands are matched by their effect. The gateway
-    also completes the truncated reads of a txn, so the model repeats the txn as its caller saw it.
+    Session ids and sequence numbers are set to zero, because gRPC callers do not know them. Each
+    txn that wrote something is replaced by the txn that its caller sent. Raise Violation if the two
+    lead to different states.
     """
     txns = {
         call.outcome.revision: call.operation
@@ -198,6 +212,8 @@ def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Appl
         executed = (
             txns.get(one.after.revision, one.executed) if mutates(one.outcome) else one.executed
         )
+        # Recompute the result. A txn's reads may be truncated in the applied result, but the
+        # gateway fetches the rest before it responds to the caller.
         after, outcome = one.before.apply(executed)
         require(
             after == one.after,

@@ -1,12 +1,12 @@
 """A list-append scenario across partitions, checked by ``appends.py``.
 
-A transaction reads some lists with gets or a scan, and appends to some of them. Other acts read or
-append to one list without a transaction, or scan all lists with one snapshot per partition. They
-must never see part of a transaction.
+Each key stores a list of numbers. A transaction reads some lists with gets or a scan, and appends
+to some of them. Outside transactions, clients read or append to one list, or scan all lists with
+one snapshot per partition. No read may see only some of a transaction's writes.
 
-*Lent* lists have a TTL and may expire during a transaction that has read them. The checker treats
-the expiry as a final append, which is read by any operation that finds the key absent. A
-transaction that writes a lent list removes its TTL.
+Lists under the prefix ``lent/`` have a TTL, so they may expire during a transaction that has read
+them. The checker models the expiry as a final append. An operation that finds the key absent counts
+as having read that append. A transaction that writes such a list removes its TTL.
 """
 
 import asyncio
@@ -28,10 +28,13 @@ KEYS = tuple(f"{PREFIX}{letter}" for letter in "abcdef")
 TTL_PREFIX = "lent/"
 TTL_SECONDS = (0.1, 0.5)
 RECENT_TTL_LISTS = 3
-"""The number of recent lists with a TTL that are used. Older ones have expired."""
+"""How many of the newest keys with a TTL a transaction chooses from. Older ones have expired."""
 
 THINK_SECONDS = 0.03
-"""The mean delay between the read and the write of a lone append, which invites conflicts."""
+"""The mean delay between the read and the write of an append outside a transaction.
+
+The delay makes conflicts more likely.
+"""
 
 Values = tuple[int, ...]
 
@@ -185,7 +188,10 @@ class Listing:
 
 
 def found(key: str, item: Item | None) -> Values:
-    """Return the values of a list, treating an absent list with a TTL as expired.
+    """Return the list of numbers in `item`, the result of reading `key`.
+
+    The key ``lent/N`` is created as the list ``(N,)`` with a TTL. If that key is absent, it has
+    expired, which is represented as an append of ``-N``.
 
     >>> found("list/a", None), found("lent/7", None)
     ((), (7, -7))

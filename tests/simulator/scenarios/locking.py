@@ -18,7 +18,7 @@ NAME = "setup"
 
 
 class Locking:
-    """The lock scenario."""
+    """A scenario in which clients compete for one lock and write to a resource that it protects."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -41,7 +41,7 @@ class Locking:
                     await self._resource.write(lock.token)
 
     async def check(self, kv: AsyncClient) -> None:
-        """Check that the lock is free and issues the newest token."""
+        """Acquire the lock once more, and check that no write had a higher fencing token."""
         lock = kv.lock(NAME, ttl=TTL)
         require(await lock.try_acquire(), "all processes have exited, but the lock is still held")
         require(await self._resource.write(lock.token), "the final token is not the highest")

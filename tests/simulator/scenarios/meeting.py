@@ -1,6 +1,10 @@
-"""A double barrier scenario: parties that enter together leave together, unless they crash.
+"""A scenario that tests the client library's double barrier.
 
-Each act starts two parties, so a round can always fill. The cluster decides which parties meet.
+The barrier admits two participants at a time. Neither may leave before the other has finished its
+work, unless the other crashes.
+
+Each step of a client starts two participants, so that none waits forever for a partner. The cluster
+decides which participants are paired.
 """
 
 import asyncio
@@ -18,7 +22,7 @@ NAME = "crossing"
 
 
 class Meeting:
-    """The double barrier scenario."""
+    """A scenario in which pairs of tasks enter a double barrier and must leave it together."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -27,7 +31,7 @@ class Meeting:
         self._inside: set[Visitor] = set()
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Run two parties concurrently."""
+        """Run two concurrent tasks that each enter the double barrier, wait briefly and leave."""
         parties = [self._take_part(kv, process) for _ in range(PARTIES)]
         outcomes = await asyncio.gather(*parties, return_exceptions=True)
         for outcome in outcomes:

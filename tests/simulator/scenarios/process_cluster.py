@@ -4,9 +4,10 @@ Each process gets an endpoint, an event loop, streams and a clock. After all pro
 these conditions are checked:
 
 * No library task is still running, and no exception is unretrieved.
-* After all leases expire, no recipe key with a lease remains. Queued jobs and closed barriers may.
-* No transaction holds a lock, and every decision has been carried out.
-* The code of every killed process can be cancelled.
+* The leased keys of locks, elections and similar objects are deleted once their leases expire. Keys
+  without a lease, such as queued jobs and closed barriers, may remain.
+* No transaction holds a lock, and every commit or abort has reached all of its partitions.
+* The remaining asyncio tasks of every killed process end when they are cancelled.
 
 Tests can use :func:`run_processes` to run programs on a fault-free cluster in virtual time.
 ``run.py`` adds faults and checks to make a scenario.
@@ -81,7 +82,11 @@ class ProcessCluster:
         return led.issuperset(self.cluster.key_groups)
 
     def wait(self, missing: Callable[[], str]) -> None:
-        """Advance time until `missing` returns an empty string, within the liveness bound."""
+        """Advance simulated time until `missing` returns an empty string.
+
+        Until then, `missing` returns a description of what is still awaited. Raise Violation with
+        that description if the wait exceeds ``Options.liveness``.
+        """
         deadline = self.scheduler.now + self.simulation.options.liveness
         while missing():
             require(self.scheduler.now < deadline, f"not cleaned up in time: {missing()}")

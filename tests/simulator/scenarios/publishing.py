@@ -29,7 +29,7 @@ class Publishing:
         self._seen: list[Observation] = []
 
     async def act(self, kv: AsyncClient, process: Process) -> None:
-        """Publish the next number, or read the keys."""
+        """At random, read the scenario's keys or increment the number that they all store."""
         part = self._generator.random()
         if part < 0.5:
             await (self._read if part < 0.3 else self._watch)(kv, process)
@@ -69,7 +69,7 @@ class Publishing:
             self._seen.append(Observation(present.get(kiosk, 0), begin, end, what))
 
     async def check(self, kv: AsyncClient) -> None:
-        """Check that the number never decreased and that all keys are equal."""
+        """Check that no read was stale, and that all keys end with the same value."""
         await self._tracker.settle(kv)
         check_visibility(self._seen)
         values = {item and item.value for item in [await kv.get(kiosk) for kiosk in KIOSKS]}

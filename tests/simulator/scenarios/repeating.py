@@ -1,7 +1,7 @@
 """A scenario of requests that are repeated through other nodes and from other processes.
 
-Each act sends an increment with a new or previously used request ID. Each request must be applied
-once, and all its responses must be equal.
+Each step of a client sends an increment with a new or previously used request ID. Each request must
+be applied once, and all its responses must be equal.
 """
 
 from dataclasses import replace
@@ -22,7 +22,7 @@ KEYS = 4
 
 
 class Repeating:
-    """The request ID scenario."""
+    """A scenario that resends increments with the same request ID; each must be applied once."""
 
     def __init__(self, run: ScenarioRun) -> None:
         run.load = replace(run.load, level=FIRST_LEVEL)

@@ -45,9 +45,9 @@ class Resource:
         self._clocks_agree = clocks_agree
         self._inside: list[Holder] = []
         self._entered = 0
-        """The newest token that has entered."""
+        """The highest fencing token of any lock holder that has used this resource."""
         self._written = 0
-        """The newest token that has written."""
+        """The highest fencing token of any write that this resource has accepted."""
 
     @contextmanager
     def hold(self, process: Process, token: int, is_lost: Callable[[], bool]) -> Iterator[None]:

@@ -1,15 +1,17 @@
 """The scenario interface and the scenario runner.
 
-A *scenario* is a small program whose processes share something, such as a counter, lock or queue.
-In each process, a few tasks share a client and run one *act* after another. Meanwhile the nemesis
-injects cluster faults, and processes are paused, killed and replaced. A scenario has its own
-checks, based on observed effects instead of the library's state. It can request a fault at a
-critical moment (:meth:`ScenarioRun.maybe_inject_fault`).
+A *scenario* is a small program whose client processes share something, such as a counter, lock or
+queue. In each process, a few tasks share a client and repeatedly call the scenario's ``act``
+method. Meanwhile the *nemesis* injects cluster faults, and processes are paused, killed and
+replaced. A scenario has its own checks, based on observed effects instead of the library's state.
+It can mark critical moments at which a fault may be injected
+(:meth:`ScenarioRun.maybe_inject_fault`).
 
-A run has the same phases as every simulation. After the faults stop, each process must complete a
-few more acts, first with a core of the cluster and then with all of it. The processes must then
-exit without leaks (``process_cluster.py``). Finally, the scenario checks its result with a new
-client on the idle cluster.
+A run has the same phases as every simulation (``simulation.py``). After the faults stop, each
+process must complete a few more ``act`` calls. In some runs, it must first do so while only a
+quorum of the nodes is repaired. The processes must then exit without leaks
+(``process_cluster.py``). Finally, the scenario checks its result with a new client on the idle
+cluster.
 """
 
 import asyncio
@@ -78,7 +80,7 @@ class Load:
     pause_mean: int
     kill_every: int
     fault_chance: float
-    """The probability of a fault when the scenario requests one."""
+    """The probability that a call of ``maybe_inject_fault`` injects a fault."""
     clock_drift: float
     level: int
     """The feature level of the cluster."""

@@ -23,7 +23,10 @@ class Visitor:
 
     @property
     def counts(self) -> bool:
-        """Whether the visitor is running and believes that it holds its lock."""
+        """Whether this lock holder is included in the check for conflicting holders.
+
+        It is excluded if its process is not running or knows that it has lost the lock.
+        """
         return self.process.is_awake and not self.is_lost()
 
     def __str__(self) -> str:
@@ -45,7 +48,10 @@ class SharedResource:
     def visit(
         self, process: Process, purpose: str, token: int, is_lost: Callable[[], bool]
     ) -> Iterator[None]:
-        """Register `process` as a visitor for the duration of the block."""
+        """Record that `process` uses this resource for the duration of the ``with`` block.
+
+        Fail the run if that conflicts with the processes that already use the resource.
+        """
         visitor = Visitor(process, purpose, token, is_lost)
         process.require(
             not is_lost(), f"{visitor} enters {self._name}, but its lock is already lost"

@@ -15,7 +15,7 @@ PERMITS = 2
 
 
 def is_one_writer_or_only_readers(inside: Sequence[Visitor]) -> bool:
-    """Return whether the visitors are one writer or only readers."""
+    """Return whether the lock holders in `inside` are a single writer or only readers."""
     return len(inside) == 1 or all(visitor.purpose == "read" for visitor in inside)
 
 

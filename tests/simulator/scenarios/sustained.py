@@ -23,10 +23,11 @@ from tests.simulator.world.scheduler import MILLISECOND, SECOND
 DELAY_MS_MIN, DELAY_MS_MAX = 20, 150
 CHECK_INTERVAL = 100 * MILLISECOND
 UPKEEP_ROUNDS = 6
-"""The number of command round trips by which maintenance may be late.
+"""The number of command round trips by which background work, such as key expiry, may be late.
 
-A key may expire only after the transactions that have locked it: two rounds to commit, and two to
-finish. Its deletion takes up to two more if another expiry is in flight.
+An expired key cannot be deleted while a transaction has locked it. The transaction needs two round
+trips to commit and two to release its locks. The deletion needs up to two more if another expiry is
+in flight.
 """
 
 CONFIG = Config(
@@ -52,11 +53,17 @@ class SustainedLoad:
         self._is_over = False
 
     def seconds(self, rounds):
-        """Return the time of `rounds` commands plus the longest retry delay, one second."""
+        """Return a time limit, in seconds, for work that needs `rounds` command round trips.
+
+        The limit includes one extra second, which is the client's longest retry delay.
+        """
         return 1.0 + rounds * self.round_seconds
 
     async def within(self, rounds, what, call):
-        """Await `call`, and raise Violation if it takes longer than `rounds` allow."""
+        """Await `call` and return its result, with a time limit of `rounds` command round trips.
+
+        On timeout, raise Violation with `what` as the description of the call.
+        """
         limit = self.seconds(rounds)
         try:
             async with asyncio.timeout(limit):
@@ -68,7 +75,10 @@ class SustainedLoad:
 
     @contextlib.asynccontextmanager
     async def running(self):
-        """Yield a task group for `loop` and `arrive`, and stop them when the block ends."""
+        """Yield a task group in which to run the load generators ``self.loop`` and ``self.arrive``.
+
+        When the ``with`` block ends, stop the generators and wait for their last calls.
+        """
         async with asyncio.TaskGroup() as tasks:
             yield tasks
             self._is_over = True
@@ -81,7 +91,11 @@ class SustainedLoad:
             self.process.completed += 1
 
     async def arrive(self, per_second, act):
-        """Start `act(number)` at a fixed rate, however long each call takes."""
+        """Start `per_second` calls of `act` each second, without waiting for earlier calls.
+
+        The calls are ``act(0)``, ``act(1)`` and so on. They continue until the ``running`` block
+        ends.
+        """
         async with asyncio.TaskGroup() as tasks:
             number = 0
             while not self._is_over:

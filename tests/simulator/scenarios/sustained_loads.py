@@ -11,7 +11,10 @@ CONTENDERS = 16
 
 
 async def upkeep(load):
-    """Finish transactions and expire leases at every tick, while all other maintenance is due."""
+    """Keep the leaders busy with a constant stream of transactions and expiring leases.
+
+    This load must not starve the leaders' other background work, such as deleting old records.
+    """
     kv, (first, second) = load.kv, load.keys
     timeout = load.seconds(3)
 
@@ -31,7 +34,7 @@ async def upkeep(load):
 
 
 async def writers(load):
-    """Overlapping transactions keep keys locked that a lease and several writers need."""
+    """Keep keys locked by overlapping transactions; writes and key expiry must still proceed."""
     kv, ((leased, config, counter, *_), work) = load.kv, load.keys
     await kv.put_many({config: "0", counter: "0"})
 
@@ -85,7 +88,11 @@ async def contention(load):
         commits += 1
 
     async def without_reservation():
-        """Retry by hand, like a client of release 0.2 or a compare-and-set loop."""
+        """Increment the contended key in a transaction, and start a new one after each conflict.
+
+        Unlike ``run_transaction``, this never reserves a position in the key's lock queue. Clients
+        of release 0.2 and compare-and-set loops behave the same way.
+        """
         nonlocal commits
         while True:
             with contextlib.suppress(Conflict):

@@ -27,7 +27,11 @@ class Tally:
 
     @contextmanager
     def attempt(self, amount: int = 1) -> Iterator[None]:
-        """Count the library call in the block according to its outcome."""
+        """Record the outcome of the client call in the ``with`` block.
+
+        Add `amount` to ``certain`` if the call succeeds, or to ``uncertain`` if its outcome is
+        unknown. Add nothing if it definitely failed.
+        """
         self.uncertain += amount
         try:
             yield
@@ -40,7 +44,10 @@ class Tally:
         self.certain += amount
 
     def check(self, count: int, what: str) -> None:
-        """Raise Violation if `count` is outside the possible range."""
+        """Raise Violation unless ``certain <= count <= certain + uncertain``.
+
+        `count` is a counter value read from the cluster, and `what` names it in the error message.
+        """
         maximum = self.certain + self.uncertain
         require(
             self.certain <= count <= maximum,

@@ -64,7 +64,7 @@ def test_client_cancelled_at_any_await_leaves_no_tasks() -> None:
 
 
 def test_a_broken_semaphore_is_detected() -> None:
-    """The token is lost if the waiter is cancelled after it has acquired the token."""
+    """The semaphore has a deliberate bug: a task that is cancelled never returns its permit."""
 
     async def program(process: Process) -> None:
         free: asyncio.Queue[str] = asyncio.Queue()

@@ -1,4 +1,8 @@
-"""Retries of transactions on contended keys: priority, deadlines and old feature levels."""
+"""Tests of transactions that retry because many clients write the same keys.
+
+They check that every client gets a turn and that retries respect deadlines. Some also run at an
+older *feature level*, the version of the commands that a cluster has enabled.
+"""
 
 import asyncio
 
@@ -111,7 +115,11 @@ def test_retry_near_deadline_fails_with_a_definite_error(level, method):
 
 
 def test_retried_prepare_rejected_at_admission_is_reported_as_maybe_prepared():
-    """Below level 5: the first copy takes its lock, and a scan starts waiting before the second."""
+    """A resent prepare request is rejected although the original request has locked the key.
+
+    The response to the original is lost. A scan then waits for the key, so the leader rejects the
+    resent request. This happens only in clusters below feature level 5.
+    """
     with quiet_cluster(partitions=2, config=Config(initial_level=4)) as setup:
 
         async def program(process):

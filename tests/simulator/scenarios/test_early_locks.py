@@ -1,4 +1,8 @@
-"""Tests of early locks, which let read-only transactions finish under constant writes."""
+"""Tests of early locks, which let read-only transactions finish under constant writes.
+
+After several conflicts, the client locks the keys before it reads them again, instead of only
+validating them at commit. These locks are called *early locks*.
+"""
 
 import asyncio
 

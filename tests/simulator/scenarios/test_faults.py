@@ -68,7 +68,8 @@ class SingleNode:
         return effects
 
     def tick_until_it_may_lead(self) -> None:
-        """Tick until the node's vote for itself is durable but not yet reported to it."""
+        """Tick until the node has voted for itself, so that the next turn makes it leader."""
+        # The vote is synced to disk here, but the node learns of the sync only in the next turn.
         reasons: list[str | int] = []
         while "pre-vote won" not in reasons:
             self.now += CONFIG.tick_ms
@@ -137,7 +138,7 @@ def test_a_clogged_link_delivers_nothing_and_then_everything() -> None:
 
 
 def test_stream_broken_during_handshake_is_redialled() -> None:
-    """The acceptor closes the stream before the dialler receives its hello."""
+    """The accepting node closes the stream before its handshake reply reaches the dialling node."""
     slow = replace(STORY_CONFIG, tick_ms=200)
     scripted = ScriptedCluster(nodes=3, config=slow, delay_min=100 * MILLISECOND, delay_mean=1)
     one, other = scripted.nodes[:2]
@@ -285,7 +286,10 @@ def test_a_bit_that_flips_in_the_log_is_found_at_the_next_start() -> None:
 
 
 def test_bit_flip_anywhere_below_claim_is_detected() -> None:
-    """Flip a bit in every 101st claimed byte, covering entries, votes, prefixes and claims."""
+    """Flip a bit in every 101st byte of the part of the log that is recorded as durable.
+
+    The flips hit entries and votes as well as the log's own metadata.
+    """
     scripted = ScriptedCluster(nodes=1, operations_max=60)
     scripted.run(1500)
     node = scripted.leader
@@ -342,7 +346,11 @@ def test_member_with_empty_disk_is_rejected() -> None:
 
 @pytest.mark.parametrize("has_restarted", [False, True])
 def test_member_with_outdated_disk_is_rejected(has_restarted: bool) -> None:
-    """The peers know either a later boot of the node or only that its log was longer."""
+    """A node starts from an old copy of its disk, and its peers must detect that.
+
+    With `has_restarted`, they have seen the node restart since the copy was made. Otherwise, they
+    know only that its log used to be longer.
+    """
     scripted = ScriptedCluster()
     scripted.run(500)
     victim = scripted.follower

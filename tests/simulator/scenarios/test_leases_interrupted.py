@@ -14,7 +14,10 @@ TTL = 10.0
 
 
 def test_lease_with_lost_grant_response_is_usable() -> None:
-    """The next put with the lease finds that the partition has already granted it."""
+    """The client grants a lease in a partition when it first puts a key there with that lease.
+
+    That put must succeed even if the partition already has the lease from an earlier attempt.
+    """
 
     async def program(process: Process) -> None:
         async with process.client() as kv, kv.lease(ttl=TTL) as lease:

@@ -1,7 +1,8 @@
-"""Tests of releasing a resource while the cluster is unreachable, in simulated time.
+"""Tests of releasing a lock or other leased object while the cluster is unreachable.
 
-The lease, not the client's ``timeout``, limits the wait. After the lease expires, no other client
-waits for the release. Until then, a finished job can still be acknowledged.
+The client keeps trying until the lease expires, regardless of its ``timeout``. A longer wait is
+useless, because the expiry releases the object. The same limit applies when a client acknowledges a
+job that it took from a queue. Time is simulated.
 """
 
 import asyncio

@@ -55,7 +55,7 @@ async def meet(kv: AsyncClient) -> None:
 
 
 async def join(kv: AsyncClient) -> None:
-    """Join and leave a party."""
+    """Join and leave a membership group (``kv.party``)."""
     party = kv.party("setup", ttl=TTL)
     async with party.join("me"):
         assert len(await party.members()) <= 2, "a cancelled member must be removed within its TTL"

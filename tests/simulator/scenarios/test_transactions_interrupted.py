@@ -63,7 +63,10 @@ def test_cancelled_transaction_is_atomic(protocol: Protocol) -> None:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_crashed_coordinator_blocks_others_only_briefly(protocol: Protocol) -> None:
-    """The coordinator crashes one step later in each round, until it finishes."""
+    """Kill a committing client after 1 ms, then 2 ms and so on, until one finishes in time.
+
+    After each crash, another client must be able to read the keys.
+    """
     seen: list[int] = []
 
     async def reader(process: Process) -> None:
@@ -140,7 +143,11 @@ def test_coordinator_suspended_past_retention_gets_no_false_abort(
 
 
 def test_crashed_transaction_with_excessive_timeout_is_not_awaited() -> None:
-    """The first status query aborts the transaction. A live coordinator would be rejected."""
+    """A client crashes while committing with a timeout above ``transaction_ms_max``.
+
+    The cluster must abort the transaction when it first checks its status, instead of keeping the
+    keys locked for the whole timeout.
+    """
     waits: list[float] = []
     config = replace(QUIET, transaction_ms_max=2000)
 

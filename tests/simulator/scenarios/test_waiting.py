@@ -18,7 +18,11 @@ from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import ProcessCluster, quiet_cluster
 
 LATE_SECONDS = 2.5
-"""Covers one idle period, two checks and a few calls. The node reports nothing for 5 s."""
+"""The longest time that a client on a partitioned node may take to notice that its wait is over.
+
+The client needs up to 1.5 s to suspect the node, and then two checks and a few calls to move to
+another node. The limit is below the 5 s after which the node itself would report the problem.
+"""
 
 Scene = Callable[[AsyncClient], AbstractAsyncContextManager[Any]]
 
@@ -76,11 +80,14 @@ SCENES: list[tuple[Scene, Scene]] = [
     (closed_barrier, open_barrier),
     (empty_queue, job),
 ]
-"""Pairs of a state that one client holds and an operation that waits for it to end."""
+"""Pairs of context managers for two clients. Entering the second blocks until the first exits."""
 
 
 def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
-    """Partition the node that serves the client's watches. Return False if it is a leader."""
+    """Partition the node that serves the watches of `kv` from the other nodes, and return True.
+
+    If that node is a leader, do nothing and return False.
+    """
     cluster = setup.cluster
     streams = kv._caller.connections.watches._streams.values()
     (serving,) = {cluster.endpoints[one.link.address] for one in streams if one.feeds}
@@ -93,7 +100,11 @@ def cut_off(setup: ProcessCluster, kv: AsyncClient) -> bool:
 
 
 def lateness(before: Scene, after: Scene, seed: int) -> float | None:
-    """Return how long the client waits after the release, or None if its node is a leader."""
+    """Return the seconds from one client leaving `before` until another client enters `after`.
+
+    The second client's node is partitioned while it waits. Return None if that node is a leader
+    with this `seed`, because the test partitions only followers.
+    """
     found: list[float] = []
 
     with quiet_cluster(seed=seed, nodes=3) as setup:

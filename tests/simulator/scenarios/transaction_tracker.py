@@ -4,10 +4,12 @@ A commit succeeds, fails or has an unknown outcome, for example after a lost res
 cancellation or a crash. At the end of the scenario, ``settle`` asks the cluster for the unknown
 outcomes.
 
-In some seeds, the cluster retains outcomes only briefly. Each transaction then writes a unique
-*receipt* key, which also verifies the reported outcomes.
+In some runs, the cluster retains outcomes too briefly for that. Each writing transaction then
+writes a unique *receipt* key, which exists only if the transaction committed. ``settle`` uses the
+receipts to resolve the unknown outcomes and to verify the reported ones.
 
-Transactions are most vulnerable while they commit, so faults are requested at that point.
+Transactions are most vulnerable while they commit, so the tracker calls
+``ScenarioRun.maybe_inject_fault`` just before each commit.
 """
 
 import asyncio

@@ -1,9 +1,10 @@
 """A scenario of watches and views, which must receive every event once and in order.
 
-All processes write the same few keys, possibly in several partitions. Some watch while they write
-and must receive their own write. They record the events in one watch log per partition, and any
-process may later resume from those watch logs. Others cache the keys in a view. At the end, watch
-logs and views are compared with the committed logs.
+All client processes write the same few keys, possibly in several partitions. Some watch while they
+write and must receive their own writes. A *watch log* records the events that one watch has
+received from one partition, and the revision that it has reached. Any process may later resume the
+watch from that revision. Other processes open a *view*, a local cache of the keys that a watch
+keeps up to date. At the end, watch logs and views are compared with the committed Raft logs.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ class ViewSnapshot:
 
 
 class Watching:
-    """The watch scenario."""
+    """A scenario in which clients write and watch the same keys, and must miss no event."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator
@@ -80,7 +81,7 @@ class Watching:
                 await kv.put(key, process.name)
 
     async def _watch(self, kv: AsyncClient, process: Process, table: RoutingTable) -> None:
-        """Start or resume a watch, and record events until it reports this task's writes."""
+        """Start or resume a watch, put a few keys, and record events until each put has arrived."""
         watch_logs = self._take_watch_logs()
         wanted = watch_logs[table.groups[0]].wanted
         since = {group: watch_log.since for group, watch_log in watch_logs.items()}
@@ -112,10 +113,14 @@ class Watching:
                 self._idle_watches.append(watch_logs)
 
     def _take_watch_logs(self) -> WatchLogs:
-        """Return new watch logs, or unused ones without the events that will be redelivered."""
+        """Return a ``WatchLog`` per partition, in which a watch records the events it receives.
+
+        At random, these are new logs or the logs of a stopped watch that the caller should resume.
+        """
         if self._idle_watches and self._generator.random() < 0.7:
             watch_logs = self._idle_watches.pop(self._generator.randrange(len(self._idle_watches)))
             for watch_log in watch_logs.values():
+                # The resumed watch delivers all events from revision `since` again.
                 watch_log.events = [
                     one for one in watch_log.events if one.item.mod_revision < watch_log.since
                 ]

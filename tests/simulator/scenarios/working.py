@@ -1,7 +1,7 @@
 """A queue scenario, in which every job must be completed even if workers crash.
 
-An act adds jobs or processes one. Some workers fail, some are partitioned, and some are killed
-between the work and its acknowledgement.
+Each step of a client adds jobs to the queue or processes one. Some workers raise an exception
+during a job, some are partitioned, and some are killed before they acknowledge a finished job.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ NAME = "mill"
 
 
 class Working:
-    """The queue scenario."""
+    """A scenario in which clients add jobs to a work queue and process them; none may be lost."""
 
     def __init__(self, run: ScenarioRun) -> None:
         self._generator = run.generator

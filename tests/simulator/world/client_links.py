@@ -49,7 +49,10 @@ class ClientLinks:
     scheduler: Scheduler
     send: Callable[[int, ClientBytes], None]
     when_running: Callable[[Action], None]
-    """Runs an action next, or when the paused process resumes."""
+    """A function that schedules an action without delay.
+
+    If the node is paused, the action runs when the node resumes.
+    """
     _connections: dict[StreamKey, Connection] = field(default_factory=dict)
 
     # --- Receiving ---
@@ -133,7 +136,10 @@ class ClientLinks:
     # --- Closing ---
 
     def disconnect(self, client: int) -> None:
-        """Close a client's streamless connection. Streams detect failures themselves."""
+        """Close the connection of `client` if it sends individual frames instead of using a stream.
+
+        Streams are left open, because they detect network failures themselves.
+        """
         self._close((client, 0))
 
     def _close(self, stream_key: StreamKey) -> None:

@@ -69,7 +69,11 @@ class Cluster:
         self.history: list[Call] = []
         self.turns = 0
         self.corrupt: set[tuple[int, GroupId]] = set()
-        """The (node, group) pairs with a corrupt row, which are not compared until rebuilt."""
+        """The (node number, group) pairs of the replicas into which a corrupt row was injected.
+
+        The check that all replicas have equal rows skips each one until it is rebuilt from a
+        snapshot.
+        """
         self.corrupted_groups: set[GroupId] = set()
         """The groups that have ever had a corrupt row."""
         self.faults: Counter[str] = Counter()
@@ -172,7 +176,7 @@ class Cluster:
 
     @property
     def processes(self) -> list[Process]:
-        """The clients that use the library."""
+        """The simulated clients that run the real kvorum SDK instead of sending raw frames."""
         return [client for client in self.clients if isinstance(client, Process)]
 
     @property
@@ -230,7 +234,7 @@ class Cluster:
 
     @property
     def machines(self) -> list[Node]:
-        """All nodes that are not lost."""
+        """All nodes except those that can never run again, for example after a disk was wiped."""
         return [node for node in self.nodes if not node.lost]
 
     @property
@@ -269,17 +273,25 @@ class Cluster:
         )
 
     def _is_quorum_size(self, present: int, voters: int) -> bool:
-        """Return whether `present` of `voters` can elect and write in every kind of group."""
+        """Return whether `present` running nodes suffice for a group with `voters` voting members.
+
+        They must be a majority. If ``write_quorum`` is set, they must also be enough to commit and
+        to elect a leader with that setting.
+        """
         writers = min(self.options.config.write_quorum, voters)
         return 2 * present > voters and (
             not writers or present >= max(writers, voters - writers + 1)
         )
 
     def _wanted(self, configurations: Iterable[Configuration]) -> Iterator[set[NodeId]]:
-        """Yield the voter sets that may take effect, given placements and pending changes."""
+        """Yield each set of voters that some group may have after the pending membership changes.
+
+        `configurations` are the current configurations of the groups.
+        """
         promoting = {identity for identity in self.promoting if not self.node_of(identity).lost}
         roster = self.roster()
         placements = {} if roster is None else roster.placements
+        # A placement lists the nodes that the cluster intends to use for one group.
         for placement in placements.values():
             voters = {seat.identity for seat in placement.seats if seat.voter}
             yield voters
@@ -308,11 +320,18 @@ class Cluster:
         )
 
     def may_leave(self, identity: NodeId) -> bool:
-        """Record and allow a removal if the uncorrupted members remain a quorum."""
+        """Return whether the node `identity` can be removed without risking the cluster's quorum.
+
+        If so, add it to ``leaving``. Nodes with injected corruption do not count toward the quorum.
+        """
         return self._try_reserve(self.leaving, identity)
 
     def may_vote(self, identity: NodeId) -> bool:
-        """Record and allow a promotion if the uncorrupted members remain a quorum."""
+        """Return whether the node `identity` can become a voter without risking the quorum.
+
+        If so, add it to ``promoting``. Nodes with injected corruption do not count toward the
+        quorum.
+        """
         return self._try_reserve(self.promoting, identity)
 
     def _try_reserve(self, pending: set[NodeId], identity: NodeId) -> bool:
@@ -384,7 +403,7 @@ class Cluster:
     # --- Observer callbacks ---
 
     def started(self, node: Node) -> None:
-        """See ``Observer``."""
+        """Report to the checkers that `node` has started, and start its gRPC server if enabled."""
         assert node.recovered is not None
         assert node.manager is not None
         self._compared = {
@@ -402,7 +421,10 @@ class Cluster:
             self.grpc_servers.append(node.grpc)
 
     def turn_finished(self, node: Node, effects: Effects) -> None:
-        """See ``Observer``."""
+        """Check the invariants after `node` has processed a batch of events.
+
+        `effects` are the resulting log writes and messages, which have not been performed yet.
+        """
         self.turns += 1
         if node.is_copy:
             return
@@ -445,7 +467,11 @@ class Cluster:
                 self.compare_rows(node, group)
 
     def compare_rows(self, node: Node, group: GroupId) -> None:
-        """Compare a replica's shared rows with those of others at the same applied index."""
+        """Check that the replica of `group` on `node` stores the same data as the other replicas.
+
+        Replicas are compared at the same applied index. Corrupt and rebuilding replicas are
+        skipped.
+        """
         replica = None if node.manager is None else node.manager.replicas.get(group)
         if replica is None or replica.consensus.rebuilding or node.engine.is_corrupt:
             return
@@ -467,16 +493,20 @@ class Cluster:
         self.corrupted_groups.add(group)
 
     def synced(self, node: Node, writes: int) -> None:
-        """See ``Observer``."""
+        """Report to the checkers that the oldest `writes` unsynced writes of `node` are durable."""
         if not node.is_copy:
             self.checkers.synced(node.identity, writes)
 
     def dials(self, node: Node, address: str) -> None:
-        """See ``Observer``."""
+        """Connect `node` to the peer at `address`, and reconnect whenever the stream ends."""
         self.peer_links.dial(node, address)
 
     def removed(self, node: Node) -> None:
-        """Stop a removed node, which may be restarted once. See ``Observer``."""
+        """Stop `node`, which has learned that it was removed from the cluster.
+
+        The first time, the fault injector is allowed to restart the node. The second time, the node
+        stops permanently.
+        """
         self.count("removed node exits")
         node.crash(power_loss=False)
         self.links_changed()
@@ -488,7 +518,10 @@ class Cluster:
             self.on_end(node)
 
     def ended(self, node: Node, error: StorageError | None) -> None:
-        """Handle a process exit. Only a corrupt log loses the node. See ``Observer``."""
+        """Handle the exit of the process of `node`, which `error` caused unless it is None.
+
+        If the node's log is corrupt, the node stops permanently. Otherwise it can be restarted.
+        """
         if error is not None and not isinstance(error, DiskFailure | DiskTooFull | EngineDamage):
             require(
                 node.is_corrupt, f"{node.name} reported corruption that was not injected: {error}"

@@ -1,9 +1,12 @@
 """Flips bits in the parts of the write-ahead log where corruption must be detected.
 
-The log guarantees to detect corruption below its newest durable claim. It cannot distinguish a flip
-in its last write from a torn write. Flips therefore hit only claimed bytes: entries, votes, terms,
-checkpoints, claims and segment prefixes. The unused zeros at the end of a segment are skipped,
-because a flip there may go undetected.
+Each write to the log starts with a *claim*: the offset up to which the log was already durable. The
+log guarantees to detect corruption before the offset in its newest durable claim. After that
+offset, it cannot distinguish a flipped bit from a torn write.
+
+Bits are therefore flipped only before that offset. They may hit entries, votes, terms, checkpoints,
+claims and segment prefixes. The unused zeros at the end of a segment are skipped, because a flip
+there may go undetected.
 
 After a flip, the next start must raise WalDamage, unless the segment has been removed by then (see
 ``SimulatedDisk.damaged``).
@@ -35,7 +38,10 @@ def durable_prefixes(disk: SimulatedDisk) -> list[tuple[str, int]]:
 
 
 def flip_log(disk: SimulatedDisk, generator: random.Random) -> str:
-    """Flip one bit that is recorded as durable, and return its location or an empty string."""
+    """Flip a random bit in the part of the write-ahead log where corruption must be detected.
+
+    Return the file name and offset, or an empty string if the log has no such part yet.
+    """
     prefixes = durable_prefixes(disk)
     if not prefixes:
         return ""

@@ -56,7 +56,11 @@ class _Node:
 
 @dataclass(frozen=True, slots=True)
 class _NameChange:
-    """Links `node` to `target` and unlinks `source`. Without a `node`, removes `target`."""
+    """A change to the directory: the creation, renaming or deletion of a file.
+
+    `target` is the file name, and `node` is its new inode, or None for a deletion. For a rename,
+    `source` is the old file name.
+    """
 
     target: str
     node: _Node | None
@@ -186,7 +190,7 @@ class SimulatedDisk:
         return sorted(self._names)
 
     def sync_directory(self) -> None:
-        """Make the visible names durable."""
+        """Make all file creations, renames and deletions durable, like fsync on a directory."""
         self.before_sync("sync directory")
         self._durable_names = dict(self._names)
         self._changes.clear()

@@ -4,12 +4,15 @@ After a crash, the real engine holds a prefix of its batches that includes the l
 This engine can recover any such prefix. It favors losing everything and losing nothing, because
 those cases expose most bugs.
 
-Writes continue during a flush: ``start_flush`` records its extent, and ``finish_flush`` makes that
-extent durable. ``flush`` does both.
+Writes continue during a flush. ``start_flush`` returns the number of batches written so far, and
+``finish_flush`` makes those batches durable. ``flush`` does both.
 
 There are two kinds of corruption. *Corrupt* rows raise EngineDamage when read and never return a
 wrong value, because the real engine checksums every block. *Lost* files revert the engine to an
-older or empty state, which only the log can reveal as outdated. ``copy`` returns a backup.
+older or empty state. That state looks valid, so a node can detect the loss only by comparing it
+with the write-ahead log.
+
+``copy`` returns a backup.
 """
 
 import random
@@ -98,7 +101,7 @@ class SimulatedEngine(MemoryEngine):
         return super().snapshot()
 
     def drop(self, space: int) -> None:
-        """Delete all rows of a space without reading them."""
+        """Delete all rows of one replica, even corrupt ones. `space` identifies its key prefix."""
         rows = super().scan(space_prefix(space), space_prefix(space + 1))
         self.write(dict.fromkeys(key for key, _ in rows))
 

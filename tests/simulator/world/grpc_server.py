@@ -27,10 +27,16 @@ from tests.simulator.world.world import World
 
 STREAMS_PER_INCARNATION = 10**6
 STREAMS_PER_NODE = 10**12
-"""A gateway's stream numbers identify its process, because nodes both open and accept streams."""
+"""The size of the range of stream numbers that is reserved for each node.
+
+Nodes both open and accept streams. Separate ranges keep the numbers of the two kinds distinct.
+"""
 
 TIGHT_BUDGETS = ((64 << 20, 1), (64 << 20, 300), (16 << 10, 2000))
-"""Reply budgets of a node and of a connection, in bytes, that short replies can exhaust."""
+"""Pairs of limits on unsent reply bytes: (per node, per connection).
+
+They are so small that even the short replies of a simulation reach them.
+"""
 
 
 class GrpcServer:
@@ -95,7 +101,7 @@ class GrpcServer:
             transport.stream.close()
 
     def resources_in_use(self) -> dict[str, int]:
-        """Return the budgets and limits that are not at zero."""
+        """Return the current usage of each resource, such as reply bytes, omitting zeros."""
         limits, replies = self._gateway._limits, self._http2.replies
         counts = {
             "request bytes": self._http2.requests.used_bytes,

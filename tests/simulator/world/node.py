@@ -91,7 +91,7 @@ class Node:
         self.paused = False
         self.stopping = False
         self.core: NodeCore
-        """The core of the current or most recent process."""
+        """The server logic under test (``NodeCore``) of the running or most recent process."""
         self._stuck_until = 0
         self._alarm: object = None
         self._generator = random.Random(f"{seed} machine {number}")
@@ -181,7 +181,10 @@ class Node:
         self.later(self._generator.randrange(self.config.tick_ms * MILLISECOND), self._begin)
 
     def _random_bits(self, bits: int) -> int:
-        """Return random bits, but the known cluster ID when the node generates one."""
+        """Return a random number of `bits` bits.
+
+        A request for ``CLUSTER_ID_BITS`` bits instead returns the simulation's fixed cluster ID.
+        """
         if bits == CLUSTER_ID_BITS:
             return int.from_bytes(self.world.bootstrap.cluster_id, "big")
         return self._generator.getrandbits(bits)
@@ -260,7 +263,10 @@ class Node:
 
     @property
     def is_rebuilding(self) -> bool:
-        """Whether a state is being rebuilt, or may need to be if the machine is down."""
+        """Whether any replica on this node has lost its data and is waiting for a snapshot.
+
+        While the node is down, this is whether its last process started with lost data.
+        """
         if self.manager is None:
             return self._rebuilds
         return any(one.consensus.rebuilding for one in self.manager.replicas.values())
@@ -313,7 +319,10 @@ class Node:
             self._advance(ambush, operation)
 
     def _disk_step(self, operation: str) -> None:
-        """Mark a disk operation, at which a scheduled fault may crash the process or fail it."""
+        """Count a disk operation toward the scheduled fault, if there is one.
+
+        When the fault is due, raise Killed to crash the process or OSError to fail the operation.
+        """
         if self.ambush is not None:
             self._advance(self.ambush, operation)
 
@@ -382,7 +391,7 @@ class Node:
         self._clock_base += milliseconds
 
     def tick_at(self, at: float) -> None:
-        """See ``Driver``."""
+        """Schedule the next timer tick for time `at` on this node's clock, replacing any other."""
         self._alarm = alarm = object()
 
         def tick() -> None:
@@ -412,7 +421,11 @@ class Node:
         self.later(duration, lambda: self._perform_effects(steps))
 
     def _perform_effects(self, steps: Iterator[str]) -> None:
-        """Perform a turn's effects: all frames at one instant, and each other effect at its own."""
+        """Advance `steps`, an iterator that performs one action, such as a log write, per item.
+
+        All messages to peers are sent at the same simulated time. Every other action runs one
+        microsecond after the previous one, so that a crash can occur in between.
+        """
         for step in steps:
             self.step(step)
             if step != "a frame leaves":
@@ -424,7 +437,7 @@ class Node:
         self.world.observer.dials(self, address)
 
     def expelled(self, reason: str) -> None:
-        """See ``Driver``."""
+        """Stop this node permanently, because its peers have rejected it for `reason`."""
 
         def end() -> None:
             self.crash(power_loss=False)
@@ -434,7 +447,7 @@ class Node:
         self.later(0, end)
 
     def leave(self) -> None:
-        """See ``Driver``."""
+        """Stop this node, because it has been removed from the cluster."""
         self.later(0, lambda: self.world.observer.removed(self))
 
     def info(self, event: str, /, **details: str | float) -> None:
@@ -478,7 +491,7 @@ class Node:
         self.later(self._delay(mean), done)
 
     def sync(self, done: Callable[[], None]) -> None:
-        """See ``Driver``. The sync takes effect at the end of its delay."""
+        """Sync the write-ahead log after a random disk delay, then call `done`."""
 
         def finish() -> None:
             writer, before = self.core.log_writer, self.core.log_writer.durable
@@ -511,7 +524,7 @@ class Node:
             self.core.post(Received(stream.peer.identity, payload))
 
     def receive_from_client(self, client: int, frame: ClientBytes) -> None:
-        """Handle a frame from a client. A machine without a process resets streams."""
+        """Handle a frame from a client. If this node is down, reset the frame's stream instead."""
         if self.clients is None:
             send_reset(
                 frame, lambda response: self.world.network.send(self.number, client, response)

@@ -1,11 +1,13 @@
 """Streams between simulated nodes, driven by the product's ``PeerStreams`` on both sides.
 
 ``PeerStreams`` decides which node dials, which peers are accepted and how lost streams are handled.
-This module simulates the transport. Messages are lost, duplicated and reordered, which is worse
-than any stream. Other frames, such as hellos, arrive exactly once because they are never
-retransmitted. Each side detects a broken stream independently, sometimes late.
+This module simulates the transport. Consensus messages may be lost, duplicated and reordered,
+although a real stream would not do that. Control frames, such as the hellos of the handshake,
+arrive exactly once, because the product never retransmits them. Each side detects a broken stream
+independently, sometimes late.
 
-Rejecting a member or accepting an outdated copy of a disk is a violation.
+The run fails if a node rejects a valid member, or accepts a peer that was started from an outdated
+copy of its disk.
 """
 
 import itertools
@@ -65,7 +67,7 @@ class Link:
     acceptor: End
 
     def at(self, node: int) -> End:
-        """Return the side of `node`."""
+        """Return the end of this link that belongs to the node with the number `node`."""
         return self.dialler if self.dialler.node.number == node else self.acceptor
 
     def other(self, end: End) -> End:
@@ -121,7 +123,7 @@ class PeerLinks:
             self._redial_later(node, dialling)
 
     def send_hello(self, node: Node, peer: Node) -> None:
-        """Send a hello from `node` to `peer`, regardless of which should dial."""
+        """Start a handshake from `node` to `peer`, even if `peer` would normally open the link."""
         if self._connected(node, peer):
             self.exchange_hello(node, peer, Contact(peer.address, peer.name, peer.identity))
 
@@ -213,7 +215,10 @@ class PeerLinks:
             self._end(link, end, None)
 
     def _send_reliably(self, link: Link, end: End, frame: bytes) -> None:
-        """Deliver a frame that is never retransmitted, unless the link breaks first."""
+        """Deliver `frame` to `end` exactly once, without simulated packet loss.
+
+        The frame is dropped only if `end` closes or its process exits first.
+        """
 
         def arrive() -> None:
             if end.is_over or not end.is_alive:
@@ -333,9 +338,11 @@ class PeerLinks:
 
 
 def _largest_message(payload: Payload) -> int:
-    """Return the size of the largest message in a peer frame, without its header.
+    """Return the estimated size in bytes of the largest message in `payload`.
 
-    Production sends each message separately and reserves space for the header.
+    The size excludes the message's header.
     """
+    # The size limit applies to each message, because a real node sends each one separately. The
+    # limit already leaves space for the header.
     envelopes = decode_frame(payload) if isinstance(payload, bytes) else payload
     return max(map(envelope_bytes, envelopes), default=ENVELOPE_BYTES) - ENVELOPE_BYTES

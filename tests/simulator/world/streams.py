@@ -2,14 +2,14 @@
 
 The SDK expects frames to arrive once and in order, or the stream to break. Both ends therefore
 number, acknowledge and retransmit frames. A stream breaks if acknowledgements stop for too long or
-the other end does not know it. A short partition only delays frames, and a long one breaks the
-stream. A dead process resets streams, and a dead machine does not respond.
+if the other end has no record of the stream. A short partition only delays frames, and a long one
+breaks the stream. A dead process resets streams, and a dead machine does not respond.
 
 Streams belong to the machine, so a paused process still acknowledges frames.
 
-A stream's first frame may reach a process that then crashes, and a duplicate may reach its
-successor. Like TCP's clock-based sequence numbers, the accept time distinguishes these two ends.
-The opener stays bound to the first one that responds.
+Two server processes can accept the same stream: one receives the first frame and crashes, and the
+restarted process receives a duplicate. To tell them apart, frames carry the time at which the
+stream was accepted. The client uses only the first process that responds.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,10 @@ class StreamFrame:
     watches: bool = False
     """Whether the stream is a KV.Watch call instead of a KV.Session call."""
     accepted_at: int = 0
-    """The time that identifies the accepting end, or 0 if the opener does not know it yet."""
+    """The simulated time at which the server accepted the stream, or 0 if not yet known.
+
+    It distinguishes two server processes that accepted the same stream before and after a restart.
+    """
     is_http2: bool = False
     """Whether the data is a part of an HTTP/2 connection instead of a whole message."""
 

@@ -89,7 +89,10 @@ def test_an_empty_frame_is_confirmed_and_delivers_nothing() -> None:
 
 
 def test_opener_stays_bound_to_first_responding_end() -> None:
-    """The first frame reaches two processes: one that crashes, and its successor."""
+    """A server accepts the same stream twice, before and after a restart.
+
+    The client must receive data only from the old process, and reset the new process's stream.
+    """
     pair = Pair()
     old, new = (pair.end(RIGHT, LEFT, accepted_at=moment) for moment in (1, 2))
     pair.ends[RIGHT] = old

@@ -120,7 +120,10 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._schedule_pass()
 
     def run_detached(self, scheduler: Scheduler) -> None:
-        """Resume on a separate scheduler and ignore the errors that asyncio reports."""
+        """Move this event loop to `scheduler` and resume it, ignoring errors that asyncio reports.
+
+        This lets the tasks of a killed process finish without advancing the simulation's own clock.
+        """
         self.scheduler = scheduler
         self._wake_at = 0
         self._ignores_errors = True
@@ -219,7 +222,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
     # --- Passes ---
 
     def _schedule_pass(self) -> None:
-        """Schedule the next pass."""
+        """Schedule the next iteration of this event loop, if it has callbacks or timers to run."""
         if self._paused:
             return
         now = self.scheduler.now
@@ -298,7 +301,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return lost
 
     def report_error(self, error: BaseException) -> None:
-        """Raise `error` from the current pass after the running callback returns."""
+        """Make the event loop raise `error` as soon as the running callback returns."""
         self._pending_errors.append(error)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:

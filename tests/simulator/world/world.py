@@ -56,7 +56,10 @@ class Observer(Protocol):
 
 @dataclass(slots=True)
 class Ambush:
-    """A fault that lets `steps` steps pass and raises `outcome` in place of the next one."""
+    """A scheduled fault that raises `outcome` after a node has performed `steps` more operations.
+
+    Disk operations always count. If `outcome` is a crash, actions such as network sends count too.
+    """
 
     steps: int
     outcome: OSError | Killed

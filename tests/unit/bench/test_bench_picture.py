@@ -14,7 +14,7 @@ NAMESPACE = "{http://www.w3.org/2000/svg}"
 
 
 def cell(system: str, operation: str, in_flight: int, per_second: float) -> Cell:
-    """Return a cell with three rounds whose rates are close to `per_second`."""
+    """Return a benchmark result with three measurements whose rates are close to `per_second`."""
     rounds = tuple(
         Measurement(
             operations=1000,

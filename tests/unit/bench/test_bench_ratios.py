@@ -1,4 +1,4 @@
-"""Tests for the alternating comparison of two systems."""
+"""Tests for comparing two systems by running a benchmark on each of them in turn."""
 
 from array import array
 from collections import Counter

@@ -13,7 +13,7 @@ from kvorum_cli.main import run
 def test_non_regular_file_is_never_replaced(
     force: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The FIFO also represents devices, which root could otherwise replace."""
+    """The FIFO stands in for a device file, which a backup run as root could otherwise replace."""
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     assert run(["backup", "save", str(pipe), *force]) == Exit.REFUSED

@@ -35,7 +35,10 @@ def program(*command: str, ttl: str = LONG, loss: str = NEVER) -> list[str]:
 def running(
     *command: str, ttl: str = LONG, loss: str = NEVER
 ) -> Iterator[tuple[subprocess.Popen[str], int]]:
-    """Run the program; yield its process and PID just before it starts `command`."""
+    """Start ``held_program``, a stand-in for ``kvorum lock`` that runs `command` under a fake lock.
+
+    Yield its process and PID just before it starts `command`.
+    """
     process = subprocess.Popen(
         program(*command, ttl=ttl, loss=loss),
         stdin=subprocess.PIPE,

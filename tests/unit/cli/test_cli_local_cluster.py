@@ -399,7 +399,10 @@ def test_cluster_is_not_serving_until_every_node_knows_the_partitions(tmp_path: 
 
 
 def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
-    """They would resume as the old cluster, alongside the recovered one."""
+    """Nodes that ``kvorum-server recover`` has excluded from the cluster must stay stopped.
+
+    If they started, they would form a second cluster next to the recovered one.
+    """
     write_manifest(tmp_path)
     for name in ("n2", "n3"):
         (tmp_path / name).mkdir()

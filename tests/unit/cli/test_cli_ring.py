@@ -1,4 +1,4 @@
-"""Tests for showing partition placement as a view, a table, JSON and SVG."""
+"""Tests for the data that ``kvorum ring`` shows, and for its table, JSON and SVG output."""
 
 import re
 from dataclasses import replace
@@ -16,7 +16,10 @@ from tests.unit.cli.test_cli_table import CATALOG, DATA, NODE
 
 
 def view_of(partitions: int, nodes: int = 3, *, zone: str = "") -> RingView:
-    """Return a view with each partition on two adjacent nodes, the first as leader."""
+    """Return the ``kvorum ring`` data for a fake cluster with two replicas per partition.
+
+    Partition i is on nodes i and i + 1, modulo `nodes`. The first of the two is its leader.
+    """
     members = tuple(
         PeerStatus(number, f"n{number}", f"127.0.0.1:{number}", connected=True, zone=zone)
         for number in range(nodes)

@@ -1,4 +1,4 @@
-"""Tests that event loop signal handlers apply inside the block and are restored after it."""
+"""Tests that ``handling_signals`` installs signal handlers and restores the old ones on exit."""
 
 import asyncio
 import signal

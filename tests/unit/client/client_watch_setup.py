@@ -125,7 +125,10 @@ class Setup:
             self._renew(link)
 
     def read_one(self, reader: Reader, batch_size: int = 1) -> Event | None:
-        """Return the next event, first taking up to `batch_size` events if none is ready."""
+        """Return the next event of `reader`, or None if there is none.
+
+        If the reader's buffer is empty, first move up to `batch_size` received events into it.
+        """
         event = reader.read()
         if event is None and self.watches.take(reader, batch_size):
             event = reader.read()
@@ -270,7 +273,10 @@ class Setup:
 
 
 def matches_watch(created: WatchCreate, matching: WatchEvent) -> bool:
-    """Return whether the event `matching` matches the watch `created`."""
+    """Return whether a watch should deliver an event, given the event's key, revision and type.
+
+    `created` is the request that created the watch, and `matching` is the event.
+    """
     key = matching.item.key
     in_range = key == created.key or (created.range_end == ALL and key >= created.key)
     is_delete = matching.item.version == 0

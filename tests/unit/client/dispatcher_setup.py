@@ -162,7 +162,10 @@ class Setup:
         return self.dispatcher.opened(self.links[address], self.hello(cluster), self.now) or ""
 
     def connect(self) -> list[Request]:
-        """Connect and return the first requests; with sessions, writes start with SessionOpen."""
+        """Complete connection attempts until the dispatcher sends requests, and return those.
+
+        If a pending write needs a session, the dispatcher first sends only a SessionOpen request.
+        """
         for _ in range(4):
             requests = self.flush()
             if requests:
@@ -173,7 +176,7 @@ class Setup:
         raise AssertionError("nothing was sent")
 
     def start(self) -> list[Request]:
-        """Connect, open the session, and return the requests that are sent in it."""
+        """Connect and open a session. Return the queued requests that the client then sends."""
         (opening,) = self.connect()
         assert opening.command == "session_open"
         self.answer(opening, SESSION)
@@ -186,7 +189,7 @@ class Setup:
         self.dispatcher.received(self.links[request.address], frame, self.now)
 
     def send_hello(self, address: str) -> None:
-        """Send an updated hello from the node at `address`."""
+        """Deliver a hello message with the current partition table from the node at `address`."""
         frame = ServerFrame(hello=self.hello())
         self.dispatcher.received(self.links[address], frame, self.now)
 
@@ -195,7 +198,10 @@ class Setup:
         self.dispatcher.broken(self.links[address], reason, self.now)
 
     def pass_time(self, seconds: float) -> list[Request]:
-        """Advance the clock with ticks and flushes; return the requests. Opens no connections."""
+        """Advance the clock by `seconds`, and return the requests that are sent meanwhile.
+
+        Connection attempts are not completed.
+        """
         requests = []
         end = self.now + seconds
         while self.now < end:

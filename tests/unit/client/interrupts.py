@@ -33,9 +33,11 @@ def _operations(code: CodeType) -> dict[int, str]:
 
 
 class Interrupt:
-    """A context manager that calls a handler at this thread's `number`-th interruption point.
+    """A context manager that simulates a signal by calling `handler` once in the current thread.
 
-    `location` records that point. With `twice`, a TimeoutError is also raised at the next point.
+    It counts the points at which Python checks for signals, such as function entries and loop
+    iterations, and calls `handler` at point `number`. `location` records that point. With `twice`,
+    a TimeoutError is also raised at the next point.
     """
 
     def __init__(self, handler: Callable[[], object], number: int, *, twice: bool) -> None:
@@ -43,7 +45,11 @@ class Interrupt:
         self._left = number
         self._twice = twice
         self._caller: FrameType | None = None
-        """The frame that made the last call, if only C code has run since."""
+        """The stack frame that has just executed a call instruction, or None.
+
+        It is reset to None as soon as more Python code runs. If the next traced instruction is in
+        the same frame, the call went to a C function, which has now returned.
+        """
         self.location = ""
 
     def __enter__(self) -> None:
@@ -83,7 +89,8 @@ class Interrupt:
             self._handler()
 
     def _interrupt_again(self, frame: FrameType, event: str, argument: Any) -> None:
-        """Raise again from the profile hook, which stays active after a trace function raises."""
+        """Raise TimeoutError at the next call or C function return, to simulate a second signal."""
+        # This is a profile hook, because Python disables a trace function once it has raised.
         if event in ("call", "c_return") and frame.f_code.co_filename.startswith(TRACED):
             sys.setprofile(None)
             raise TimeoutError

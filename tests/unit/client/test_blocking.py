@@ -44,18 +44,18 @@ class Key:
         self._number = number
 
     async def number(self) -> int:
-        """Return the key's number."""
+        """Return the number that was passed to the constructor."""
         return self._number
 
 
 class BlockingKey(Blocking[Key]):
-    """See Key."""
+    """The synchronous wrapper of the async test class ``Key``."""
 
     number = blocking(Key.number)
 
 
 class Door:
-    """An object with one member of each kind."""
+    """An async test class with properties, coroutines, an iterator and a context manager."""
 
     def __init__(self) -> None:
         self._opened = asyncio.Event()
@@ -73,11 +73,11 @@ class Door:
         return 90
 
     async def cut_key(self, number: int, *, copies: int = 1) -> Key:
-        """Return an object that needs wrapping."""
+        """Return a new ``Key``, to test that the synchronous API wraps returned objects."""
         return Key(number * copies)
 
     async def open(self, key: Key | Blocking[Key]) -> int:
-        """Accept an object that may be wrapped."""
+        """Set the ``opened`` event and return the number of `key`, a ``Key`` or its wrapper."""
         self._opened.set()
         return await asynchronous(key).number()
 
@@ -92,12 +92,12 @@ class Door:
         await asyncio.Event().wait()
 
     def owner(self) -> object:
-        """Return the current owner from a method that is not a coroutine."""
+        """Return the calling thread or task, as the SDK identifies it."""
         assert asyncio.get_running_loop().is_running()
         return current_owner()
 
     def keys(self, count: int) -> AsyncIterator[int]:
-        """Return an async iterator."""
+        """Return an async iterator over ``range(count)``."""
 
         async def numbers() -> AsyncIterator[int]:
             for number in range(count):
@@ -115,7 +115,7 @@ class Door:
 
 
 class BlockingDoor(BlockingContext[Door]):
-    """See Door."""
+    """The synchronous wrapper of the async test class ``Door``."""
 
     opened = attribute(Door.opened, BlockingEvent)
     width = attribute(Door.width)
@@ -163,7 +163,10 @@ def wrapper_pairs(kind: type[Any] = Blocking) -> list[tuple[type, type]]:
 
 
 def public_members(kind: type) -> dict[str, Any]:
-    """Return the public members of `kind`, keyed by their blocking names."""
+    """Return the public members of the class `kind` by name.
+
+    Async special methods are listed under their synchronous names, such as ``__enter__``.
+    """
     found = {name: value for base in reversed(kind.__mro__) for name, value in vars(base).items()}
     special = {SPECIAL.get(name, name): value for name, value in found.items()}
     return {
