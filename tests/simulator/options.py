@@ -25,10 +25,17 @@ MOVING_NODES_MIN = 3
 """With fewer nodes, no partition could move."""
 
 LARGE_VALUE_BYTES = 400
-"""With this size, a transaction that writes all keys reaches the entry size limit of a run."""
+"""The size of values in runs that use large values.
+
+At this size, a transaction that writes every key of the workload reaches the 2 KiB entry size limit
+of those runs.
+"""
 
 SMALL_MESSAGES = LargestMessages(of_nodes=4 * KIB, of_clients=KIB)
-"""Message limits that relate to simulated requests as production limits do to the largest ones."""
+"""Scaled-down message size limits.
+
+Simulated requests are small, so they would never come close to the production limits.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +67,10 @@ class Options:
     largest_messages: LargestMessages
     """The message size limits. A larger message between nodes breaks its stream."""
     encode_frames: float
-    """The fraction of frames that use the real codec. The others are passed as objects."""
+    """The fraction of network frames that are really serialized and parsed.
+
+    The others are passed as Python objects.
+    """
 
     # Mean time between two faults of a kind; 0 = never
     crash_every: int
@@ -69,7 +79,7 @@ class Options:
     crash_all: float
     """The fraction of crashes that affect all nodes simultaneously."""
     graceful: float
-    """The fraction of the other crashes that are a SIGTERM.
+    """The fraction of single-machine crashes that are a graceful stop (SIGTERM).
 
     1 means a rolling restart without other faults, in which no outcome may be unknown.
     """
@@ -112,11 +122,15 @@ class Options:
     drains: float
     """The fraction of membership changes that drain a member or undo a drain.
 
-    It applies to runs with several partitions, which must then end balanced.
+    It is used only in runs with several key partitions. If it is not 0, the replicas must be
+    balanced across the members at the end of the run.
     """
     transfer_every: int
     auth_toggle_every: int
-    """The mean interval between enabling and disabling auth, or 0 to leave it disabled."""
+    """The mean time in microseconds between two commands that randomly enable or disable auth.
+
+    0 leaves auth disabled.
+    """
     silence: float
     """The fraction of broken connections that are detected late."""
 
@@ -142,7 +156,10 @@ class Options:
     give_up: float
     without_session: float
     request_ids: float
-    """The fraction of the other writes that use a request ID instead of a session."""
+    """The fraction of writes that use a request ID instead of a session.
+
+    Writes already selected by ``without_session`` use neither.
+    """
     leases: float
     """The fraction of writes that involve leases."""
     ranges: bool
@@ -157,7 +174,11 @@ class Options:
 
     @property
     def think_mean(self) -> int:
-        """The pause between a client's bursts that spreads its operations over the fault phase."""
+        """The mean pause between a client's bursts of operations, in microseconds.
+
+        It is chosen so that ``operations_max`` operations last about as long as faults are
+        injected.
+        """
         burst = (1 + self.in_flight) / 2
         return int(self.safety * burst * self.clients / self.operations_max)
 
@@ -207,7 +228,12 @@ class Draw:
         return self.generator.randrange(low, high)
 
     def rare(self, probability: float, mean_low: int, mean_high: int) -> int:
-        """Return a fault interval, or 0 if disabled. One run in ten gets a much shorter one."""
+        """Return a random mean time between two faults of one kind, in microseconds.
+
+        The fault is enabled with the given `probability`. Otherwise return 0, which disables it.
+        The mean is between `mean_low` and `mean_high` milliseconds, but ten times shorter in one
+        run out of ten.
+        """
         mean = self.span(mean_low, mean_high) * MILLISECOND
         if self.generator.random() < 0.1:
             mean = mean // 10 + 1
@@ -298,7 +324,7 @@ def _with_leases(options: Options, generator: random.Random) -> Options:
 
 
 def _with_request_ids(options: Options, draw: Draw) -> Options:
-    """Enable request IDs in some runs, sometimes with capacity for only a few dozen."""
+    """Enable request IDs in some runs. Sometimes limit groups to remembering a few dozen IDs."""
     request_ids = draw.sometimes(0.3, draw.between(0.1, 1.0), 0.0)
     bytes_max = draw.sometimes(0.3, 2 * KIB, options.config.request_ids_bytes_max)
     config = replace(options.config, request_ids_bytes_max=bytes_max)
@@ -312,7 +338,8 @@ def _with_auth_toggling(options: Options, draw: Draw) -> Options:
 
 
 def toggle_auth(options: Options, *, every: int) -> Options:
-    """Toggle auth periodically. Auth requires TLS options, which the simulator never uses."""
+    """Return `options` with auth randomly enabled or disabled about `every` microseconds apart."""
+    # Auth requires the TLS options to be set. The simulator never opens these dummy files.
     config = replace(options.config, tls_certificate="node.pem", tls_key="key", tls_ca="ca")
     return replace(options, config=config, auth_toggle_every=every)
 

@@ -39,7 +39,10 @@ SEARCHES = (
     (Kind.MISSED, {Kind.WRITE, Kind.READ, Kind.MISSED}),
     (Kind.TIME, set(Kind)),
 )
-"""The kind of a cycle's first edge and the kinds of its other edges, most severe first."""
+"""The cycle patterns that ``find_cycle`` searches for, most severe first.
+
+Each pattern is (kind of the first edge, kinds allowed for the other edges).
+"""
 
 TRIES_MAX = 1000
 """The number of starting edges tried in the search for a shorter cycle."""
@@ -47,7 +50,10 @@ TRIES_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class Edge:
-    """A dependency. `kind` is None for an edge that leaves an auxiliary node."""
+    """An edge of the dependency graph: transaction `source` must precede transaction `target`.
+
+    Either end may instead be an auxiliary node (see ``Graph``). `kind` is None if `source` is one.
+    """
 
     source: int
     target: int
@@ -65,7 +71,12 @@ class Edge:
 
 
 class Graph:
-    """A graph whose nodes are numbered: first the transactions, then the auxiliary nodes."""
+    """A graph of the dependencies between transactions.
+
+    Nodes are numbered. The first `transactions` nodes are the transactions. Any further nodes are
+    *auxiliary*: they only save edges. For example, if 100 transactions all precede 100 others,
+    routing through one auxiliary node takes 200 edges instead of 10,000.
+    """
 
     def __init__(self, transactions: int) -> None:
         self.transactions = transactions
@@ -73,7 +84,10 @@ class Graph:
         """The outgoing edges of each node."""
 
     def add_auxiliary(self) -> int:
-        """Add an auxiliary node and return its number."""
+        """Add a graph node that represents no transaction, and return its number.
+
+        Such a node can link many transactions to many others with few edges.
+        """
         self.edges.append([])
         return len(self.edges) - 1
 
@@ -126,7 +140,10 @@ def find_cycle(graph: Graph) -> list[Edge]:
 
 
 def _cycle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
-    """Return the shortest cycle of `first` and edges of `kinds`, or an empty list."""
+    """Return the shortest cycle that starts with the edge `first`, or [] if there is none.
+
+    All other edges of the cycle must have one of the `kinds`.
+    """
     parent_edges: dict[int, Edge] = {}
     waiting = deque([first])
     while waiting and first.source not in parent_edges:
@@ -156,8 +173,9 @@ def _cycle_from(first: Edge, graph: Graph, kinds: set[Kind]) -> list[Edge]:
 def name_of(cycle: Sequence[Edge]) -> str:
     """Return the standard name of the anomaly that a cycle represents.
 
+    A MISSED edge is an anti-dependency: one transaction read a value that another later overwrote.
     Under snapshot isolation, every cycle has two consecutive MISSED edges (Fekete et al., 2005). A
-    cycle without them is more severe than write skew.
+    cycle without such a pair is more severe than write skew.
 
     >>> name_of([Edge(1, 2, Kind.MISSED), Edge(2, 1, Kind.MISSED)])
     'write skew'

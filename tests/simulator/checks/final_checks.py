@@ -64,7 +64,11 @@ def check_linearizable(history: Sequence[Call], replayed: Replay, cluster: Clust
 
 
 def _expiries(replayed: Replay, cluster: Cluster) -> list[Call]:
-    """Return the lease expiries as calls without a client, for checks that lack the log."""
+    """Return a ``Call`` for each lease expiry command in the log.
+
+    ``check_history`` sees only calls. Without these, it could not explain why leased keys
+    disappear.
+    """
     return [
         Call(0, cluster.times.appended[one.index, one.term], NEVER, one.executed, None)
         for one in replayed.applied

@@ -22,7 +22,10 @@ CLOCK_RESOLUTION = 2 * MILLISECOND
 
 
 def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
-    """Raise Violation if a response is older than an earlier response allows.
+    """Raise Violation if a call returned an outdated revision.
+
+    A revision is outdated if any client received a higher one before the call started. A read with
+    a staleness bound may lag by that bound.
 
     A `clock_drift` of 0.1 means that a node's clock may run up to 10% slow.
     """
@@ -33,7 +36,7 @@ def check_freshness(history: Sequence[Call], *, clock_drift: float) -> None:
     )
     ends = [end for end, _, _ in returned]
     newest: list[tuple[int, int]] = []
-    """The highest revision returned up to each end time, and the call that returned it."""
+    """Item `i` is (highest revision, index of its call) among the calls that ended by `ends[i]`."""
     for _, revision, number in returned:
         best = newest[-1] if newest else (0, number)
         newest.append(max(best, (revision, number), key=lambda pair: pair[0]))

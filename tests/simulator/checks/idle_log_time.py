@@ -1,8 +1,12 @@
 """Checks that log time advances in an idle cluster, even across a leader change.
 
-Under load, the last log entry is always recent, so a new leader that resumed from its stamp would
-appear correct. This check therefore transfers leadership at the end of a run, when the cluster is
-idle, and verifies the new leader's log time.
+Log time is a Raft group's clock: the leader writes it into each log entry as a timestamp. It keeps
+advancing while no entries are written. A new leader that restarted this clock from the timestamp of
+the last entry would therefore lose the idle time.
+
+Under load, that bug is invisible, because the last entry is always recent. This check therefore
+runs at the end, when the cluster is idle. It transfers leadership and verifies the new leader's log
+time.
 """
 
 from kvorum_server.events import TransferRequested
@@ -16,11 +20,18 @@ HEARTBEATS = 20
 """The idle time before the leadership transfer, in heartbeat intervals."""
 
 TRANSFERS_MAX = 20
-"""A transfer may be rejected, for example if the target has not responded recently."""
+"""The maximum number of attempts to transfer leadership.
+
+An attempt may be rejected, for example if the target has not responded recently.
+"""
 
 
 def check_idle_log_time(cluster: Cluster) -> None:
-    """Raise Violation if log time goes backwards with a new leader of an idle cluster."""
+    """Let the cluster idle, change its leader, and raise Violation if log time jumps back.
+
+    Log time is the clock from which the leader takes the timestamps of log entries. It may jump
+    back by at most half of the idle time.
+    """
     before = _leader(cluster)
     if before is None or len(_voters(cluster)) < 2:
         return

@@ -48,7 +48,7 @@ def check_total(balances: Mapping[str, int]) -> None:
 
 
 def check_capacity(present: Sequence[str], capacity: int) -> None:
-    """Check that at most `capacity` places are taken."""
+    """Check for overbooking: `present` may list at most `capacity` clients with a booking."""
     taken = len(present)
     require(
         taken <= capacity,
@@ -58,7 +58,11 @@ def check_capacity(present: Sequence[str], capacity: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """A number that was read or written during a time interval."""
+    """One read or write of a counter that should never decrease.
+
+    `number` is the counter's value. `begin` and `end` are the times at which the operation started
+    and finished. `what` describes the operation in error messages.
+    """
 
     number: int
     begin: int

@@ -1,14 +1,16 @@
-"""Checks of lease expiry against log time and against real (virtual) time.
+"""Checks that leases do not expire early, by log time or by real (simulated) time.
 
-The model tracks the keys of a lease, and the log gives the log times of its grant, renewals and
-expiry. ``LeaseClock`` derives the deadlines from the model's outcomes, not from the product's
-tables, and decides which leases an expiry entry may end.
+*Log time* is the timestamp that the leader writes into each log entry. A lease's deadline is the
+log time of its grant or last renewal, plus its TTL. ``LeaseClock`` computes these deadlines and
+decides which leases an expiry entry may end. It uses the outcomes of the reference model, not the
+product's tables.
 
-Log stamps come from leaders' clocks, so they prove nothing about real time. A renewal cannot have
-been requested after its entry was first appended. At least the TTL must therefore pass between the
-first append of the last renewal and that of the expiry, regardless of leader changes and pauses.
-The check tolerates the seed's clock drift, a rounding error of up to 2 ms per term, and up to one
-election timeout per clock jump.
+Log time comes from the leaders' clocks, so real time needs a separate check. A client may rely on
+its lease for one TTL after it requests a renewal. The simulator records when each entry was first
+appended to any log, which is never before the request. The check requires at least one TTL between
+the first append of the last renewal and the first append of the expiry, regardless of leader
+changes and pauses. It tolerates the seed's clock drift, a rounding error of up to 2 ms per term,
+and up to one election timeout per clock jump.
 
 Eventual expiry is checked elsewhere: a run ends only when all leases are gone, and
 ``idle_log_time.py`` checks that log time advances in an idle cluster.
@@ -51,15 +53,19 @@ class LeaseClock:
     _renewals: dict[LeaseName, tuple[int, Entry]] = field(default_factory=dict)
     """The TTL of each lease and the entry that last renewed it."""
     _keys: dict[int, bytes] = field(default_factory=dict)
-    """The key of each private lease, by the ID that the group assigned."""
+    """Maps the ID of each lease that a put with a TTL created to the key of that put."""
 
     def named(self, identity: int, key: bytes) -> None:
-        """Record the ID of the private lease of `key`."""
+        """Record that a put of `key` with a TTL created the lease with the ID `identity`."""
         self._keys = {one: other for one, other in self._keys.items() if other != key}
         self._keys[identity] = key
 
     def over(self, requested: Expire, stamp: int) -> Expire:
-        """Return `requested` without the leases that have not expired at log time `stamp`."""
+        """Return a copy of the expiry command `requested` that lists only the overdue leases.
+
+        A lease is overdue if its deadline is at or before `stamp`, the timestamp of the command's
+        log entry.
+        """
         names = (
             self._keys.get(lease, lease) for lease in requested.leases if isinstance(lease, int)
         )
@@ -107,9 +113,9 @@ def _is_alive(model: ModelState, lease: LeaseName) -> bool:
 def check_lease_durations(
     expired_leases: Sequence[ExpiredLease], times: Times, *, clock_drift: float, jump: float
 ) -> None:
-    """Raise Violation if a lease expired too early.
+    """Raise Violation if a lease expired before its TTL had passed in real time.
 
-    `jump` is the most time that a leader counts for one forward jump of its clock.
+    Each forward jump of a node's clock may shorten a lease by up to `jump` microseconds.
     """
     appended, clock_jumps = times.appended, times.clock_jumps
     for expired in expired_leases:
@@ -129,9 +135,9 @@ def check_lease_durations(
 def check_log_time_rate(
     log: Sequence[Entry], times: Times, *, clock_drift: float, jump: float
 ) -> None:
-    """Raise Violation if log time advanced faster than real time between two entries.
+    """Raise Violation if the timestamps of log entries advanced faster than real time.
 
-    This applies across leader changes, even if no lease was affected.
+    Every two consecutive entries are compared, even if different leaders wrote them.
     """
     appended, clock_jumps = times.appended, times.clock_jumps
     for before, after in pairwise(log):

@@ -16,7 +16,11 @@ PRIVATE = 1 << 62
 """A placeholder for the ID of any private lease, which a put with a TTL creates."""
 
 LeaseName = int | bytes
-"""The id that a client has chosen, or the key of a private lease."""
+"""Identifies a lease in the model.
+
+A lease that a client granted is identified by its ID. A lease that a put with a TTL created is
+identified by the key of that put.
+"""
 
 # --- Operations ---
 
@@ -42,9 +46,10 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Ends leases like ``Revoke``. Only leaders propose it.
+    """Ends the listed `leases` in order and deletes their keys. Only leaders propose it.
 
-    A lease other than the first ends only if all its keys fit within `limit`.
+    The command deletes at most `limit` keys in total. Once it has deleted any key, it stops at the
+    first lease whose keys would exceed that limit.
     """
 
     leases: tuple[LeaseName, ...]

@@ -6,17 +6,18 @@ the memoization of Lowe (2017): try each operation that may come next, backtrack
 never revisit a pair of (placed operations, model state).
 
 An operation with an unknown outcome may take effect at any time after its start, or never. The
-search tries these operations last, because most of them explain nothing.
+search tries these operations last, because most of them are not needed to reproduce the observed
+responses.
 
-*Revision order.* Operations whose responses contain a revision are placed only in revision order.
-The product may not use any other order, so this hides no violation. Only the positions of
-operations with unknown outcomes remain to be chosen.
+*Revision order.* If responses contain revisions, the search tries their operations only in revision
+order. kvorum guarantees that order, so a history that needs any other order is a violation. Only
+the positions of operations with unknown outcomes remain to be chosen.
 
 *Partitioning.* A history is linearizable if the history of each object is. Here, an object is a set
-of keys linked by multi-key operations. ``check_keys`` checks each object separately, using the
-order of the revisions but not their values. ``check_history`` checks the whole history with the
-values, which is stricter, and falls back to ``check_keys`` for a clearer explanation. Historical
-reads are left to ``witness.py``, which has the log and needs no search.
+of keys linked by multi-key operations. ``check_keys`` checks each object separately. It uses
+revisions only to order the operations. ``check_history`` checks all keys together and is stricter,
+because it also verifies the exact revision numbers. It falls back to ``check_keys`` for a clearer
+explanation. Historical reads are left to ``witness.py``, which has the log and needs no search.
 
 A search that exceeds its step limit is undecided, which is not a failure.
 """
@@ -69,7 +70,10 @@ class Call:
     operation: Operation
     outcome: Outcome | None
     session: int = 0
-    """0 if the call was sent without a session, and therefore at most once."""
+    """The ID of the session in which the call was sent, or 0 if there was none.
+
+    A write without a session is not retried if it may have been applied.
+    """
     sequence: int = 0
     staleness: int | None = None
     """The staleness bound of a read: 0 for unbounded, None for a linearizable read."""
@@ -111,7 +115,11 @@ def check_history(history: Sequence[Call], steps_max: int = 100_000) -> Verdict:
 
 
 def check_keys(history: Sequence[Call], steps_max: int = 200_000) -> Verdict:
-    """Check each set of linked keys separately, which is fast."""
+    """Split `history` into independent sets of keys and check each set for linearizability.
+
+    Two keys are in the same set if one operation touches both. This is faster than checking the
+    whole history.
+    """
     undecided: Verdict | None = None
     steps = 0
     for keys, calls in partition(history):
@@ -275,11 +283,12 @@ def _stripped(call: Call) -> Call:
 
 
 class _Evidence:
-    """Order-independent facts about revisions, used to prune the search early.
+    """What the responses in a history prove about each revision.
 
-    An observed item shows which revision wrote it, and that its key was unchanged until the
-    revision of the read. Without these facts, a wrong guess about an unknown outcome would be
-    detected only at the next read of the key, many steps later.
+    For example, a read at revision 9 returns a key with ``mod_revision`` 5. This proves that
+    revision 5 wrote the key and that revisions 6 to 9 did not change it. The linearizability search
+    uses such facts to discard a wrong order of calls early, instead of many steps later at the next
+    read of the key.
     """
 
     __slots__ = ("_claimed", "_quiet", "_written")
@@ -304,7 +313,7 @@ class _Evidence:
             self._quiet.update((item.key, number) for number in quiet)
 
     def contradicts(self, call: Call, before: ModelState, after: ModelState) -> bool:
-        """Return whether the evidence rules out that `call` turned `before` into `after`."""
+        """Return whether a response rules out that `call` changed state `before` into `after`."""
         revision = after.revision
         if not revision:
             return False
@@ -318,7 +327,11 @@ class _Evidence:
 
 
 class _Frontier:
-    """Determines which calls may be placed next, given real time and revision order."""
+    """Determines which calls may come next in a partly built linearization order.
+
+    The order must respect real time and revisions. In the methods, `placed` is a bit set of the
+    indexes of the calls that are already in the order.
+    """
 
     __slots__ = ("_before", "_calls", "_unknown")
 
@@ -348,12 +361,19 @@ class _Frontier:
                 yield number
 
     def waits_for(self, number: int, placed: int) -> int | None:
-        """Return an unplaced call with a smaller revision, if there is one."""
+        """Return the index of a call that must precede call `number` by revision, or None.
+
+        Calls in the bit set `placed` are already linearized and are ignored.
+        """
         waiting = self._before[number] & ~placed
         return waiting.bit_length() - 1 if waiting else None
 
     def window(self, placed: int) -> tuple[list[int], int]:
-        """Return the completed calls that real time allows next, and their earliest end."""
+        """Return the indexes of the calls that may be linearized next, and their earliest end time.
+
+        Only real time is considered, not revisions. The result omits calls with unknown outcomes
+        and the calls in the bit set `placed`, which are already linearized.
+        """
         calls = self._calls
         # The lowest bit that is not set: every call before it is placed.
         number = (~placed & (placed + 1)).bit_length() - 1

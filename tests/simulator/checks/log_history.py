@@ -33,7 +33,7 @@ from kvorum_server.types import Configuration, Entry, EntryKind, HardState, Snap
 from tests.simulator.world.disk import SimulatedDisk
 
 GROUPS = (0, 1, 7)
-"""The groups are written with different frequencies."""
+"""The IDs of the Raft groups for which the test writes records."""
 SEGMENT_BYTES = 2048
 
 
@@ -61,7 +61,7 @@ class ModelReplica:
         return self.start[0] + len(self.entries)
 
     def at(self, index: int) -> tuple[int, int, int]:
-        """Return the index, term and stamp at `index`."""
+        """Return the index, term and timestamp of the log entry at `index`."""
         if index == self.start[0]:
             return self.start
         entry = self.entries[index - self.start[0] - 1]
@@ -263,6 +263,7 @@ class LogHistory:
     def record(self, model: Model) -> Record:
         """Return a random record that is valid for `model`."""
         random = self.random
+        # Write to the groups with very different frequencies.
         (group,) = random.choices(GROUPS, weights=(1, 4, 16))
         held = model.replicas.get(group)
         if held is None:

@@ -52,7 +52,11 @@ class ModelState:
 
     @classmethod
     def unnumbered(cls) -> "ModelState":
-        """Return an empty state in which every revision is 0, to check keys separately."""
+        """Return an empty state that does not count revisions: every revision is 0.
+
+        Use it to check a subset of the keys. Their revision numbers cannot be predicted, because
+        writes to the other keys also advance the revision.
+        """
         return cls(0, ())
 
     def value(self, key: bytes) -> bytes | None:

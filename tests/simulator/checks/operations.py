@@ -158,7 +158,10 @@ class Compacted:
 
 @dataclass(frozen=True, slots=True)
 class Decided:
-    """Which branch of a transaction ran, and what its operations returned (their revision is 0)."""
+    """The outcome of a transaction: which branch ran, and the outcomes of its operations.
+
+    Only the transaction as a whole has a revision. Each item of `outcomes` has `revision` set to 0.
+    """
 
     revision: int
     succeeded: bool

@@ -3,20 +3,26 @@
 The state machine used here never crashes, restarts or installs a snapshot. For every command, the
 replay checks:
 
-* *Exactly once*: the first execution of a (session, sequence) or request ID determines its
-  result. A duplicate changes nothing and returns the same bytes, or an expired or stale error.
+* *Exactly once*: the first execution of a (session, sequence) or request ID determines its result.
+  A duplicate changes nothing and returns the same bytes, or an expired or stale error.
 * *Correct*: the result matches the model.
-* *Consistent*: after every entry, the revision, compacted revision and lease count match the
-  model, and revisions never decrease.
+* *Consistent*: after every entry, the revision, compacted revision and lease count match the model,
+  and revisions never decrease.
 
 The model receives only first executions, so a command that is applied twice causes an immediate
-mismatch. Session rejections (expired, stale, window, bytes) are taken from the product, because
-they change nothing and cannot violate a guarantee. The IDs of private leases also come from the
-product.
+mismatch.
 
-The counters of this state machine are compared with those of the replicas at the same indexes
-(``Checkers.states``). This detects data lost in a crash, even if all replicas lost it.
-``witness.py`` checks the client history against the resulting list of ``Applied``.
+The replay accepts two things from the product without checking them:
+
+* Rejections by a client session: the session has expired, the sequence number is too old or too far
+  ahead, or the stored results are too large. They change nothing, so they cannot violate a
+  guarantee.
+* The ID of the lease that a put with a TTL creates.
+
+The state machine's status (revision, number of leases and so on) is compared with the status that
+the replicas reported at the same log index (``Checkers.states``). This detects data lost in a
+crash, even if all replicas lost it. ``witness.py`` checks the client history against the resulting
+list of ``Applied``.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -66,7 +72,10 @@ class Applied:
     sequence: int
     requested: Operation
     executed: Operation
-    """The operation that ran, which covers less than `requested` if a limit truncated it."""
+    """The operation that actually ran.
+
+    Its key range is shorter than that of `requested` if a size limit cut the range short.
+    """
     outcome: Outcome
     before: ModelState
     after: ModelState
@@ -172,7 +181,10 @@ class Replay:
         )
 
     def _name_leases(self, machine: KvMachine, applied: Iterable[Applied]) -> None:
-        """Record the IDs of the private leases that an entry created and that still exist."""
+        """Pass to ``clock`` the ID of each lease that a put with a TTL in `applied` created.
+
+        Leases that no longer exist are skipped.
+        """
         for one in applied:
             if (
                 isinstance(one.executed, Put)

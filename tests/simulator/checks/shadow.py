@@ -1,8 +1,11 @@
-"""Shadow logs: the expected contents of each replica's log, derived from its records.
+"""Shadow logs: the simulator's own copies of the replicas' Raft logs.
+
+A node writes *records* to its write-ahead log, such as "entries appended" or "log compacted". The
+simulator applies the same records to a shadow log. It keeps two shadow logs per replica: one
+reflects all written records, and the other only the durable ones.
 
 Each shadow entry has a hash of all entries up to it (a *chain*), so comparing two entries compares
-two logs. A node has two shadows per replica: one with all appended records and one with only the
-durable records. ``checkers.py`` performs the checks.
+two logs. ``checkers.py`` performs the checks.
 """
 
 from dataclasses import dataclass, field
@@ -91,7 +94,7 @@ class ShadowNode:
     unsynced: list[tuple[Record, ...]] = field(default_factory=list)
     leads: set[tuple[GroupId, int]] = field(default_factory=set)
     seen: dict[GroupId, ObservedStatus] = field(default_factory=dict)
-    """The last status reported by the current process."""
+    """For each group, the latest status that the node's replica reported since the node started."""
     changes: dict[GroupId, list[int]] = field(default_factory=dict)
     """The indexes of the configurations appended since the last status check."""
     compared: dict[GroupId, int] = field(default_factory=dict)

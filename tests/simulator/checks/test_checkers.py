@@ -230,7 +230,10 @@ def test_acknowledgement_of_replaced_entry_is_detected() -> None:
 
 
 def test_retiring_replica_may_acknowledge_durable_entries() -> None:
-    """The log still exists in that turn, and only its entries may be acknowledged."""
+    """Until its retirement is synced, a replica still has its log on disk.
+
+    It may therefore acknowledge entry 1, which is in that log, but not entry 2.
+    """
     cluster = Cluster()
     cluster.log(2, entry(1))
     cluster.append(2, ReplicaRetired(GROUP, 2))
@@ -386,7 +389,7 @@ class Counters:
     compacted_revision: int = 2
 
     def show(self, cluster: Cluster) -> None:
-        """Report these counters for replica 2."""
+        """Report a status with this object's field values to the checkers, as replica 2."""
         cluster.report_status(
             2,
             term=self.term,

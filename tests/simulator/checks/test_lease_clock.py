@@ -92,7 +92,10 @@ def test_lease_outcome_has_revision_only_if_keys_were_deleted() -> None:
 
 
 def log(*steps: tuple[int, Operation | Sequence[int]]) -> list[Entry]:
-    """Return one entry per (stamp, step) pair. A list of IDs is a lease expiry command."""
+    """Build a log with one entry for each (timestamp, operation) pair in `steps`.
+
+    An operation may also be a list of lease IDs, which becomes a command to expire those leases.
+    """
     entries = []
     for index, (stamp, step) in enumerate(steps, 1):
         if isinstance(step, Sequence):
@@ -130,7 +133,10 @@ def test_expiry_command_ends_only_overdue_leases() -> None:
 
 
 def test_private_lease_ended_in_its_own_entry_is_not_confused_with_another() -> None:
-    """The second put in the entry attaches the key to lease 5."""
+    """One entry puts a key with a TTL, which creates a lease, and then moves the key to lease 5.
+
+    The checker must not mistake lease 5 for the lease that the first put created.
+    """
     grant, expire = log((0, Grant(5, 1000)), (1000, [5]))
     batch = wire.CommandBatch(
         submissions=map(submission_of, (Put(b"a", b"1", ttl_ms=5000), Put(b"a", b"2", lease=5)))
@@ -164,7 +170,7 @@ def test_expiry_of_renewed_lease_is_detected(monkeypatch: pytest.MonkeyPatch) ->
 def check(
     elapsed_ms: float, *, clock_drift: float = 0.0, jumps: Sequence[int] = (), terms: int = 0
 ) -> None:
-    """Check a 100 ms lease that expires `elapsed_ms` after its renewal."""
+    """Raise Violation if `elapsed_ms` after a renewal is too early for a 100 ms lease to expire."""
     first = Entry(1, 1, EntryKind.COMMANDS, 0, 1, b"")
     last = Entry(2, 1 + terms, EntryKind.COMMANDS, 0, 1, b"")
     end = int(elapsed_ms * MILLISECOND)

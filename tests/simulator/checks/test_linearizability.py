@@ -233,7 +233,7 @@ def test_historical_reads_are_ignored() -> None:
 
 
 def test_a_busy_key_with_known_revisions_costs_a_step_for_each_call() -> None:
-    """With twelve concurrent clients, the search finishes only because revisions order it."""
+    """Many calls overlap, so the search finishes only if it uses revisions to order them."""
     generator = random.Random(1)
     model = ModelState.numbered()
     history: list[Call] = []

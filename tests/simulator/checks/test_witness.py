@@ -1,4 +1,6 @@
-"""Tests of the log witness and the log replay that it depends on.
+"""Tests of ``witness.py``, which checks client responses against the committed log.
+
+They also cover ``replay.py``, which replays that log.
 
 Each test builds a log from real commands and a history of client responses, and then introduces one
 error.
@@ -193,7 +195,7 @@ def test_duplicate_command_with_session_passes() -> None:
 
 
 def test_reexecuted_duplicate_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The session table of every replica forgets all results."""
+    """The test injects a bug: sessions store no results, so a retried command runs again."""
     recording = two_writes()
     recording.commit(Put(A, b"1"), 1)
     monkeypatch.setattr("kvorum_server.kv.session.SessionTable.check_sequence", lambda *_: None)
@@ -372,7 +374,10 @@ def random_recording(generator: random.Random) -> Recording:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_witness_and_the_search_agree(seed: int) -> None:
-    """The independent checkers agree on a correct history and on one with a shifted read."""
+    """The log-based checker and the linearizability search must reach the same verdict.
+
+    They check a correct history, and then the same history with one read moved in time.
+    """
     generator = random.Random(seed)
     recording = random_recording(generator)
     recording.check()

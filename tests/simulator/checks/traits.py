@@ -60,7 +60,7 @@ def keys_of(operation: Operation) -> frozenset[bytes] | None:
 
 
 def without_revisions(outcome: Outcome) -> Outcome:
-    """Return `outcome` as an unnumbered model would produce it.
+    """Return `outcome` with every revision set to 0.
 
     >>> without_revisions(Deleted(17, 1))
     Deleted(revision=0, count=1)

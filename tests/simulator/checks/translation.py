@@ -55,7 +55,11 @@ AFTER_ALL_KEYS = b"\xff" * 8
 
 
 NAMED = 1 << 63
-"""Added to the number of a client that uses request IDs. No session ID is this large."""
+"""The offset that turns a client's number into a pseudo session ID.
+
+The history uses that ID for writes that have a request ID instead of a session. No real session ID
+is this large.
+"""
 
 NUMBERS = struct.Struct(">QQ")
 
@@ -72,7 +76,7 @@ class UnexpectedResponse(AssertionError):
 
 
 def query_of(operation: Get | Scan) -> command_pb2.Query:
-    """Return the message for a read."""
+    """Convert a ``Get`` or ``Scan`` operation to a protobuf ``Query``."""
     if isinstance(operation, Get):
         get = command_pb2.Get(key=operation.key, revision=operation.revision)
         return command_pb2.Query(get=get)
@@ -175,7 +179,7 @@ def _operation_of(part: Part) -> command_pb2.Operation:
 
 
 def request_of(client: int, sequence: int) -> command_pb2.RequestId:
-    """Return the request ID for a client without a session and its sequence number."""
+    """Return a request ID that encodes the numbers `client` and `sequence`."""
     name = NUMBERS.pack(NAMED + client, sequence)
     return command_pb2.RequestId(id=name, digest=name)
 
@@ -184,7 +188,10 @@ def request_of(client: int, sequence: int) -> command_pb2.RequestId:
 
 
 def number_of(submission: command_pb2.Submission) -> tuple[int, int]:
-    """Return a command's session and sequence or their equivalent, or (0, 0) if it has none."""
+    """Return the (session, sequence) pair that identifies a command, or (0, 0) if it has none.
+
+    If the command has a request ID instead of a session, the pair is decoded from that ID.
+    """
     if submission.HasField("request"):
         client, sequence = NUMBERS.unpack(submission.request.id)
         return client, sequence
@@ -192,7 +199,7 @@ def number_of(submission: command_pb2.Submission) -> tuple[int, int]:
 
 
 def operation_of_query(query: command_pb2.Query) -> Get | Scan:
-    """Return the read in `query`. A limit affects only the response."""
+    """Convert a protobuf ``Query`` to a ``Get`` or ``Scan``, ignoring any limit on the results."""
     if query.WhichOneof("query") == "get":
         return Get(query.get.key, query.get.revision)
     return _scan_from(query.range)

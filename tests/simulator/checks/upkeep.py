@@ -1,7 +1,9 @@
 """Checks under load that background maintenance is not overdue.
 
-Everything that a leader should delete or repeat has a deadline here. The checks read the leader's
-rows, not the tables that the leader uses for scheduling.
+Each maintenance task of a leader has a deadline here: expiring leases, finishing transactions and
+deleting their records, compacting the history, and comparing the replicas' states. The checks find
+leases and transactions in the leader's storage engine. They do not trust the in-memory structures
+with which the leader schedules this work.
 """
 
 from kvorum_server.kv.compaction import SLACK
@@ -19,9 +21,13 @@ class UpkeepCheck:
         self._config = cluster.options.config
         self._late_ms = late_ms
         self._compaction_due = {}
-        """By group: the compacted revision, and the log time at which it first was too old."""
+        """Maps a group to (compacted revision, log time) as of when a compaction became due."""
         self._compared = {}
-        """By group: the revision and log time when the latest state comparison was first seen."""
+        """Maps a group to (ID of its last state comparison, revision, time of the next write).
+
+        Replicas periodically compare hashes of their states. The time is the log time at which this
+        check first noticed a write after that comparison, or None if it has noticed none.
+        """
 
     def check(self):
         for node in self._cluster.members:

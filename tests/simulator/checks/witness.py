@@ -4,20 +4,22 @@ Unlike ``linearizability.py``, this check needs no search, because the log gives
 writes. Each read is placed in a gap between two commands where the model returns the same response.
 No operation may precede one that finished before it started.
 
-*A wrong log cannot hide a violation.* An order is accepted only if a client sent every effective
-write, the model reproduces every response (``replay.py`` for commands, this module for reads), and
-real time is respected. That is the definition of linearizability, wherever the order came from.
+*A wrong log cannot hide a violation.* An order is accepted only if a client sent every write that
+changed the state, the model reproduces every response (``replay.py`` for commands, this module for
+reads), and real time is respected. That is the definition of linearizability, wherever the order
+came from.
 
 *A rejection is a real violation.* Each read takes the first matching gap that real time allows.
-Constraints only move later operations further back, so no other gap can succeed if that one fails.
-Another write order might explain the history, but the replicas did not execute it.
+Choosing a later gap would only force the operations that follow the read to be later too. If the
+first gap fails, every other gap therefore fails. Another write order might explain the history, but
+the replicas did not execute it.
 
 The same data is used to check exactly-once semantics:
 
 * Every acknowledged write is in the log, with the same outcome.
-* Every effect in the log belongs to one client call, and no call has two effects.
+* Every command that changed the state belongs to one client call. No call has two such commands.
 * A call with an unknown outcome is in the log at most once.
-* A call reported as not applied is not in the history, so its effect would have no owner.
+* A call reported as not applied is not in the history, so applying it breaks the second rule.
 
 Historical reads and compactions are also checked here, using ``Replay.past``.
 """
@@ -112,14 +114,16 @@ class Witness:
         )
 
     def _find_lost(self, lost: list[int], left: Iterable[deque[int]]) -> None:
-        """Match the calls that have neither a session nor a response.
+        """Find the log commands of the calls in `lost`, which have no session and got no response.
 
-        Equal calls are interchangeable, so the earliest call gets the earliest effect. Compactions
-        are not matched, because the leader may have proposed them.
+        `left` has the positions of the commands that no call has matched yet. Among identical
+        calls, the earliest call is matched to the earliest command.
         """
         positions: dict[Operation, deque[int]] = {}
         for position in sorted(position for some in left for position in some):
             one = self.replayed.applied[position]
+            # Skip compactions: the leader also compacts on its own, and its command looks exactly
+            # like a client's.
             if not _is_automatic(one):
                 positions.setdefault(one.requested, deque()).append(position)
         for number in sorted(lost, key=lambda number: self.history[number].begin):
@@ -142,7 +146,11 @@ class Witness:
     # --- Real-time order ---
 
     def _assign_positions(self) -> None:
-        """Place the calls in order of their start, each as early as finished calls allow."""
+        """Give each call a position in the log, and raise Violation if that order breaks real time.
+
+        A call must not precede any call that finished before it started. A read gets the earliest
+        position that satisfies this rule and matches its response.
+        """
         revisions = [model.revision for model in self.models]
         ended: list[tuple[int, int, Position]] = []
         bound: Position = 0
@@ -168,9 +176,10 @@ class Witness:
             heapq.heappush(ended, (call.end, number, call_position))
 
     def _gap(self, call: Call, bound: Position, revisions: list[int]) -> Position:
-        """Return the first position between commands at which the read gets its response.
+        """Return a position in the log at which the read `call` would get its recorded response.
 
-        Positions at or after `bound` are preferred.
+        Return the first such position at or after `bound`. If there is none, return the last one
+        before `bound`. Raise Violation if no position matches at all.
         """
         assert call.outcome is not None
         revision = revision_of(call.outcome)

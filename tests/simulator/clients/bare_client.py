@@ -5,12 +5,13 @@ produces: it has no streams, so individual frames are lost, duplicated and reord
 the same command to several nodes concurrently without waiting.
 
 It follows the exactly-once session rules: one session, consecutive sequence numbers, the same
-number for a retry, and nothing beyond the window. The history records an unknown outcome for
-abandoned requests, for unanswered requests without a session, and for unanswered requests of an
-expired session.
+number for a retry, and only numbers that are less than ``session_window`` ahead of the oldest
+unanswered one. The history records an unknown outcome for abandoned requests, for unanswered
+requests without a session, and for unanswered requests of an expired session.
 
-The scheduler drives the client. It exchanges the same ``ClientFrame`` and ``ServerFrame`` bytes as
-gRPC does. One frame carries all requests started at the same instant.
+The client runs in callbacks of the simulator's scheduler. The client and the nodes exchange the
+same ``ClientFrame`` and ``ServerFrame`` bytes as over gRPC. One frame carries all requests started
+at the same instant.
 """
 
 import random
@@ -52,7 +53,7 @@ NEVER_APPENDED = frozenset(
         command_pb2.UNAUTHENTICATED,  # on a stream that was opened before auth was enabled
     )
 )
-"""Errors with which a node rejects a request without logging it."""
+"""The error codes that guarantee that a request was not appended to the Raft log."""
 
 
 class SimulatedClient(Protocol):
@@ -60,7 +61,10 @@ class SimulatedClient(Protocol):
 
     endpoint: int
     reads: float
-    """The fraction of operations that are reads. A read-only client never blocks on a write."""
+    """The fraction of this client's operations that are reads.
+
+    At 1.0, the client sends no writes, so it keeps reading even while writes are stalled.
+    """
     budget: int
     """The number of operations that may still be started."""
     completed: int

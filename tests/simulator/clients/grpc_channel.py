@@ -100,7 +100,8 @@ class Channel(asyncio.Protocol):
         self.ready = asyncio.Event()
         """Set when the node's SETTINGS have arrived or the connection has failed.
 
-        No call may start earlier, because the network can duplicate the first frame of a stream.
+        Calls must wait for this event. The simulated network can deliver the first frame of a
+        connection twice, so a call sent in that frame could be executed twice.
         """
         self._engine = ngh2.Connection(
             ngh2.Role.CLIENT, ngh2.Configuration(auto_window_update=False)

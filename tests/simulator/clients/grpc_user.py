@@ -2,7 +2,8 @@
 
 The history relies on the documented contract: a failure with a ``kvorum-error`` other than
 UNKNOWN_OUTCOME means that the call had no effect, so the call is omitted. If the log contains it
-anyway, the checker reports an effect without an owner. Any other failure is an unknown outcome.
+anyway, the checker reports a write that matches no client call. Any other failure is an unknown
+outcome.
 """
 
 import asyncio
@@ -20,7 +21,10 @@ from tests.simulator.clients.grpc_requests import request_for, result_of
 from tests.simulator.clients.process import Process
 
 REJECTIONS = ("COMPACTED", "FUTURE_REVISION", "NOT_AN_INTEGER", "OUT_OF_BOUNDS")
-"""Errors of the state machine, which are recorded in the history."""
+"""The error codes that the state machine returns when it evaluates a request.
+
+The history records such an error as the call's definite outcome.
+"""
 UNKNOWN = ("", "UNKNOWN_OUTCOME")
 NO_EFFECT = (
     NOT_SENT,
@@ -33,11 +37,17 @@ NO_EFFECT = (
     "UNAVAILABLE",
     "WRONG_GROUP",
 )
-"""The other errors that a valid request may get."""
+"""The error codes that mean that a valid request was not executed.
+
+The history omits a call that got only these errors.
+"""
 
 ATTEMPTS_WITH_ID = 3
 WAIT_SECONDS_MAX = 6.0
-"""The client's own limit for a call. A node ends a call without a deadline after five seconds."""
+"""The longest time that the client waits for a response.
+
+It exceeds the node's default timeout of five seconds, so that the node normally times out first.
+"""
 CANCEL_DELAY_MEAN_SECONDS = 0.02
 
 History = dict[object, Call]
@@ -45,7 +55,11 @@ History = dict[object, Call]
 
 
 class GrpcUser:
-    """The connection of one process and its random behavior settings."""
+    """Makes and records the gRPC calls of one simulated process.
+
+    Each instance randomly chooses its timeouts and how often it cancels calls, reconnects and uses
+    request IDs.
+    """
 
     def __init__(self, process: Process) -> None:
         self.process = process

@@ -1,11 +1,13 @@
 """The default workload of a simulated process that uses the real client library.
 
-Callers make single calls, page through scans and loop over large deletes. They also cancel calls at
-any point, set short deadlines, and replace the client with a new one.
+The workload makes single calls, pages through scans and loops over large deletes. It also cancels
+calls at any point, sets short deadlines, and replaces the client with a new one.
 
-The history relies on the library's error contract. A call that raises UnknownOutcome is recorded as
-unknown. Any other error that does not come from the state machine means *not applied*, so the call
-is omitted. If the log contains it anyway, the checker reports an effect without an owner.
+Calls and their outcomes are recorded in a *history*, which is later checked against the Raft log.
+The recording relies on the library's error contract. A call that raises UnknownOutcome is recorded
+as unknown. Any other error that does not come from the state machine means *not applied*, so the
+call is omitted. If the log contains that call anyway, the checker reports a write that matches no
+client call.
 """
 
 import asyncio

@@ -100,7 +100,7 @@ class ProcessStream:
         return self._arrived.popleft()
 
     async def close(self) -> None:
-        """See ``FrameStream``."""
+        """Close the stream."""
         self._process.close_stream(self._stream)
         self._break("the stream was closed")
 
@@ -200,7 +200,8 @@ class Process:
     def suspend(self, *, is_frozen: bool = False) -> None:
         """Suspend the machine until :meth:`resume`, so that it acknowledges nothing.
 
-        With `is_frozen`, simulate a frozen virtual machine, which cannot detect the gap.
+        With `is_frozen`, all of its clocks stop, as in a frozen virtual machine. The process then
+        cannot detect that time has passed.
         """
         self.note("freeze" if is_frozen else "suspend")
         self.paused = self.suspended = True
@@ -260,9 +261,11 @@ class Process:
 
     @contextlib.contextmanager
     def acting(self) -> Iterator[None]:
-        """Count one workload step, which fails on a library error or timeout.
+        """Return a context manager that runs its block as one step of the workload.
 
-        After the faults have stopped, a failed step is retried.
+        The step is counted in ``completed``, or in ``failed`` if the block raises KvorumError or
+        TimeoutError. These errors are suppressed. Once fault injection has stopped, a failed step
+        is refunded to ``budget``, so that the workload runs another one.
         """
         self.acts += 1
         try:
@@ -275,7 +278,10 @@ class Process:
             self.acts -= 1
 
     def begin(self, act: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a concurrent workload step, which is counted immediately."""
+        """Run the workload step `act` in a new task, and return the task.
+
+        ``acts``, the number of steps in progress, includes the step even before the task starts.
+        """
         self.acts += 1
         task = self.loop.create_task(self._finish(act))
         task.add_done_callback(self._ended)

@@ -46,7 +46,7 @@ class WatchLog:
     since: int = 0
     """The revision at which to resume."""
     seen: int = 0
-    """The number of events received for that revision."""
+    """The number of events already received for the revision ``since``."""
     to_skip: int = 0
     is_over: bool = False
 
@@ -111,7 +111,7 @@ class Watcher:
     _last_stream: int = 0
     _last_watch: int = 0
     _numbers: dict[int, WatchLog] = field(default_factory=dict)
-    """The watches on the current stream."""
+    """Maps the number of each watch on the current stream to its ``WatchLog``."""
 
     def start(self) -> None:
         """Start watching."""

@@ -198,7 +198,10 @@ class Workload:
                 return Increment(self._key(), by)
 
     def _condition(self, key: bytes) -> Condition:
-        """Return a condition on absence, or on a value or revision that may be current."""
+        """Return a random transaction condition on `key`.
+
+        The condition expects the key to be absent, or to have a guessed value or revision.
+        """
         match self.generator.randrange(6):
             case 0 | 1:
                 return key, None
@@ -215,7 +218,11 @@ class Workload:
         return Transaction((self._condition(key),), (Put(key, self._value()),), otherwise)
 
     def _transfer(self) -> Transaction:
-        """Return a transaction that scans, and writes two keys or deletes a third if it exists."""
+        """Return a transaction that depends on whether a random key exists.
+
+        If the key is absent, the transaction scans all keys and writes up to two. Otherwise it
+        deletes the key and scans all keys.
+        """
         keys = self._keys()
         everything = self._scan_all()
         writes = tuple(Put(key, self._value()) for key in keys[:2])

@@ -256,7 +256,11 @@ class Group:
             self.drain(machine)
 
     def _hosts_target(self, machine: Machine, packet: Packet) -> bool:
-        """Return whether the target replica is on `machine`, creating it if appropriate."""
+        """Return whether `machine` hosts the replica to which `packet` is addressed.
+
+        If a leader sends to a replica ID that is higher than any that the machine has hosted,
+        create that replica first.
+        """
         if machine.replica == packet.target:
             return True
         if packet.target <= max(machine.retired, machine.replica):
@@ -285,7 +289,10 @@ class Group:
         machine.retire()
 
     def _notify_removed(self, machine: Machine, core: ConsensusCore, before: Configuration) -> None:
-        """If the replica is the leader, notify the replicas that committed entries removed."""
+        """On a leader, send ``ReplicaRemoved`` to each replica that has just been removed.
+
+        `before` is the configuration before the change.
+        """
         if isinstance(core.state, Leader):
             for member in before.members:
                 if machine.applied_configuration.has_lost(member.replica):
@@ -403,7 +410,7 @@ class Group:
         return True
 
     def install(self, machine: Machine) -> None:
-        """Finish the flush and install the snapshot, if it is still applicable."""
+        """Install the snapshot that `machine` has received, unless it is no longer needed."""
         meta, machine.snapshot = machine.snapshot, None
         core = machine.core
         assert meta is not None

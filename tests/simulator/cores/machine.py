@@ -1,8 +1,9 @@
-"""A machine in a core history: a disk and one consensus core.
+"""A simulated machine with a disk and one ``ConsensusCore``, for the consensus-only simulator.
 
-Each drain of the core produces one :class:`Write`, which stays in ``writes`` until it is synced. A
-crash keeps a prefix of these writes. The applied state is stored separately, as in an engine. A
-crash may roll it back, but never to before the start of the log.
+Each batch of output (``Ready``) taken from the core becomes one :class:`Write`, which stays in
+``writes`` until it is synced. A crash keeps a prefix of these writes. The applied state is stored
+separately from the log, as in a real node. A crash may roll that state back, but never to before
+the start of the log.
 """
 
 import random
@@ -38,7 +39,7 @@ class Write:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to write, so the messages wait only for earlier writes."""
+        """Whether this write changes nothing on disk. It may still carry messages to send."""
         is_unchanged = self.installed is None and self.state_lost is None
         return is_unchanged and not (self.ready.entries or self.ready.hard_state)
 
@@ -76,7 +77,7 @@ class Disk:
             self.entries[position:] = write.ready.entries
 
     def cut(self, start: SnapshotMeta) -> None:
-        """Discard the entries that the checkpoint covers."""
+        """Compact the log: discard the entries up to and including ``start.index``."""
         del self.entries[: start.index - self.start.index]
         self.start = start
 
@@ -104,21 +105,33 @@ class Machine:
         self.boot = 0
         self.writes: deque[Write] = deque()
         self.next_write = Write()
-        """The write to which the next drained Ready is added."""
+        """The disk write that is being assembled.
+
+        It is completed with the consensus core's next output and then queued in ``writes``.
+        """
         self.applied = 0
         self.applied_configuration = Configuration((), (), (), (), 0)
         self.configuration_index = 0
         """The index of the applied configuration."""
         self.heard_from: dict[ReplicaId, NodeId] = {}
-        """The machines of replicas that are not in the log's configuration."""
+        """Maps replica IDs to node IDs, so that this machine can reply to unknown senders.
+
+        A sender is unknown if it is not in the group's configuration.
+        """
         self.was_removed = False
         self.gone: set[ReplicaId] = set()
-        """Replicas that their assigned nodes will never serve."""
+        """The IDs of the replicas that have been reported as permanently gone by their own nodes.
+
+        A node reports this if it has retired the replica or already has a newer one.
+        """
         self.snapshot: SnapshotMeta | None = None
         """A fully received snapshot that is being flushed."""
         self.sending: dict[ReplicaId, SnapshotMeta] = {}
         self.rebuilding: set[ReplicaId] = set()
-        """The snapshot targets that lost their state but whose logs need no snapshot."""
+        """The IDs of the followers that lost their state machine data and requested a snapshot.
+
+        They need the snapshot even if their logs are up to date.
+        """
 
     def __repr__(self) -> str:
         return f"n{self.identity}"
@@ -126,13 +139,16 @@ class Machine:
     # --- Lifecycle ---
 
     def hold(self, replica: ReplicaId, configuration: Configuration) -> None:
-        """Create an empty replica with the initial `configuration`."""
+        """Create an empty replica on this machine's disk.
+
+        `replica` is its ID, and `configuration` is the group membership with which it starts.
+        """
         assert self.disk is None, "a machine may hold only one replica of the group"
         self.disk = Disk(replica, SnapshotMeta(0, 0, 0, configuration))
         self.applied = 0
 
     def boot_up(self, protocol: str, config: Config, generator: random.Random) -> None:
-        """Start the process. A state that the complete log can rebuild does not count as lost."""
+        """Start the machine, and recover its replica from the disk if it has one."""
         self.is_up = True
         self.boot += 1
         self.heard_from = {}
@@ -142,6 +158,7 @@ class Machine:
         if disk is None:
             return
         start = disk.start
+        # If the log was never compacted, replaying it rebuilds a lost state.
         disk.state_lost = disk.state_lost and start.index > 0
         newest = min(self.applied, disk.last_index)
         self.applied = start.index
@@ -212,7 +229,7 @@ class Machine:
 
     @property
     def has_state(self) -> bool:
-        """Whether the replica has a state, or will have one when it starts."""
+        """Whether the machine has a replica whose state machine data is intact, running or not."""
         if self.core is not None:
             return not self.core.rebuilding
         return self.disk is not None and not self.disk.state_lost
@@ -252,7 +269,7 @@ class Machine:
         return [one for one in self.core.configuration.replicas() if one != self.replica]
 
     def identity_of(self, replica: ReplicaId) -> NodeId | None:
-        """Return the machine of `replica`, if it is known here."""
+        """Return the ID of the node that hosts `replica`, or None if it is unknown."""
         assert self.core is not None
         return self.core.configuration.identity_of(replica) or self.heard_from.get(replica)
 

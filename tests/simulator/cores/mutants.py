@@ -1,8 +1,10 @@
-"""Mutants that the core histories must detect.
+"""Mutants (injected bugs) that the consensus-only simulator must detect.
 
-``tests/simulator/mutants/mutants.py`` has the mutants for whole clusters. Some bugs need event
-sequences that random clusters rarely produce. Core histories find them because thousands of
-histories cost as much as a few cluster runs.
+That simulator (``run.py``) runs only the ``ConsensusCore`` of each replica. Some bugs need event
+sequences that simulations of whole clusters rarely produce. The consensus-only simulator finds
+them, because thousands of its runs cost as much as a few cluster runs.
+
+``tests/simulator/mutants/mutants.py`` has the mutants for whole clusters.
 """
 
 from collections.abc import Iterator
@@ -31,7 +33,7 @@ class CoreMutant(Planted):
     """The seed that last detected the mutant, which is tried first."""
 
     def seeds(self) -> Iterator[int]:
-        """Return the seeds 1 to SEEDS_MAX, starting with the hint."""
+        """Return the seeds 1 to SEEDS_MAX. The seed that last detected this mutant comes first."""
         return seeds_from(self.hint, SEEDS_MAX)
 
     def run(self, seed: int, *, print_lines: bool = False) -> Report:

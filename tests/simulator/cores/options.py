@@ -1,7 +1,8 @@
-"""The sizes, limits and event frequencies that the seed of a core history determines.
+"""The sizes, limits and event frequencies for one run of the consensus-only simulator.
 
-As in the cluster simulator, each seed disables some faults and exaggerates others. Limits are
-small, so that windows fill up, requests are truncated and logs grow too long.
+The run's seed determines them. As in the cluster simulator, each seed disables some faults and
+exaggerates others. Limits are small, so that replication windows fill up, append requests reach
+their size limit and logs grow too long.
 """
 
 from collections.abc import Callable
@@ -19,7 +20,10 @@ PROGRESS_EVENTS = {
     "read": 4.0,
     "reconcile": 10.0,
 }
-"""The events that are required for progress."""
+"""Maps each event of normal operation to its weight in the random choice of the next event.
+
+A group cannot make progress without these events, so no seed disables them.
+"""
 
 FAULTS = {
     "work": 3.0,
@@ -44,14 +48,20 @@ FAULTS = {
     "fill_disk": 0.3,
     "leave_behind": 0.2,
 }
-"""The average weight of each fault. Each seed scales each weight."""
+"""Maps each fault to its base weight in the random choice of the next event.
+
+Each run multiplies each weight by a random factor from ``WEIGHT_FACTORS``.
+"""
 
 WEIGHT_FACTORS = (0.0, 0.1, 0.5, 1.0, 2.0, 4.0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """The options of a core history. `event_weights` maps event names to weights."""
+    """The options for one run of the consensus-only simulator.
+
+    `event_weights` maps each event name to its weight in the random choice of the next event.
+    """
 
     protocol: str
     machines: int
@@ -148,7 +158,10 @@ def growing_groups(options: Options) -> Options:
 
 
 def changing_members(options: Options) -> Options:
-    """Change members during partitions, so that the other side may elect the next leader."""
+    """Make membership changes and network partitions frequent.
+
+    The next leader may then be elected by replicas that missed a membership change.
+    """
     config = replace(
         options.config, append_bytes_max=1, log_bytes_max=1 << 20, learner_lag_entries_max=10
     )
@@ -168,13 +181,16 @@ def changing_members(options: Options) -> Options:
 
 
 def lost_states(options: Options) -> Options:
-    """Lose states, and deliver no replacement until the faults have stopped."""
+    """Make replicas lose their state machine data, and send no snapshots while faults last."""
     weight = _only(options, lose_state=1, isolate=3, campaign=1, crash=0.2, restart=0.5)
     return replace(weight, machines=3, voters=3, write_quorum=0, payload_bytes_max=1)
 
 
 def late_flushes(options: Options) -> Options:
-    """Change leaders during snapshot flushes, while few replicas learn the commit index."""
+    """Make leader changes likely between receiving a snapshot and installing it.
+
+    Ticks, and therefore heartbeats, are rare, so the commit index of followers often lags.
+    """
     weight = _only(
         options,
         tick=3,

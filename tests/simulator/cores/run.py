@@ -1,9 +1,14 @@
-"""One core history: random events, followed by two phases in which the group must make progress.
+"""One run of the consensus-only simulator, which runs just the ``ConsensusCore`` of each replica.
 
-In the first phase, only a *core* of machines works. It holds a quorum of every configuration that
-may be in effect. The other machines are down or wait for a snapshot that never arrives, and some
-disks are still full. In the second phase, all machines are up and all snapshots arrive. There must
-then be one leader, all members must have applied everything, and no other replica may remain.
+A run starts with random events, including faults such as crashes, partitions and full disks. Two
+phases follow, in which the group must make progress.
+
+In the first phase, only a minimal set of machines is guaranteed to work. This set is a quorum of
+every configuration that may be in effect. The other machines may be down, and they receive no
+snapshots. Disks that were filled may still be full.
+
+In the second phase, all machines are up and all snapshots arrive. There must then be one leader,
+all members must have applied everything, and no other replica may remain.
 """
 
 import itertools
@@ -47,7 +52,7 @@ class Report:
 
 
 class Run:
-    """The events of one seed."""
+    """Drives one simulated consensus group through random events and checks the result."""
 
     def __init__(self, seed: int, options: Options, log_line: Callable[[str], None]) -> None:
         self.options = options
@@ -186,13 +191,16 @@ class Run:
             self.group.drain(machine)
 
     def reconcile(self) -> None:
-        """Reconcile the members, possibly with an outdated placement."""
+        """Let each replica take one step toward the desired membership.
+
+        A replica may be given the previous desired membership instead of the latest one.
+        """
         for machine in self.group.running():
             self.group.reconcile(machine, self.generator.choice(self.placements[-2:]))
             self.group.drain(machine)
 
     def place(self) -> None:
-        """Choose a new placement."""
+        """Randomly choose the machines that should become the group's voters and learners."""
         voters = self.generator.sample(
             self.identities, self.generator.randint(1, len(self.identities))
         )
@@ -222,7 +230,10 @@ class Run:
             self.group.drain(leader)
 
     def install(self) -> None:
-        """Finish a snapshot flush, preferably on a machine that has since become leader."""
+        """Let a machine install a snapshot that it has received.
+
+        Prefer a machine that became leader after it received the snapshot.
+        """
         flushing = [one for one in self.group.running() if one.snapshot is not None]
         leading = [one for one in flushing if one.core and one.core.role is Role.LEADER]
         if leading or (flushing and self.generator.random() < 0.3):
@@ -281,7 +292,7 @@ class Run:
         self.group.blocked = set()
 
     def hint(self) -> None:
-        """Report lost or restored connections to a core."""
+        """Notify a random replica that some of its connections were lost or restored."""
         if machine := self.random_machine():
             assert machine.core is not None
             for other in machine.core.configuration.replicas():
@@ -343,10 +354,10 @@ class Run:
         ]
 
     def _can_recover(self, machines: Sequence[Machine]) -> bool:
-        """Return whether the states and logs of `machines` allow one of them to serve.
+        """Return whether `machines` can produce a leader that has its state machine data.
 
-        The machine with the newest log must have a state, or be able to complete the log of a voter
-        that has one.
+        The voter with the newest log can win the election. If it has lost its data, another voter
+        must have its own data and be able to catch up from that log without a snapshot.
         """
         configurations = self._configurations()
         voters = frozenset[int]().union(*(one.all_voters() for one in configurations))
@@ -509,7 +520,10 @@ class Run:
 def run_cores(
     seed: int, protocol: str, profile: Profile = as_drawn, *, print_lines: bool = False
 ) -> Report:
-    """Run a seed. Failures of the cores are reported, not raised."""
+    """Run the consensus-only simulation for `seed` and return its report.
+
+    An exception during the run is stored in ``Report.failure`` instead of being raised.
+    """
     options = profile(draw_options(seed, protocol))
     report = Report(seed, options)
 

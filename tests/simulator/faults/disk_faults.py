@@ -5,9 +5,10 @@ restarts. *Corruption* destroys durable data: bit flips in the log, unreadable r
 files, a wiped disk or an outdated disk. Such a node cannot simply recover, so corruption is
 injected only if the cluster tolerates losing the node (``Cluster.tolerates_loss_of``).
 
-Peers detect an outdated disk because they remember each node's latest boot and durable log
-position, but only in memory. A copy is therefore restored only while all other members are running
-and know a newer state, and it is stopped before any other process starts.
+An *outdated* disk is an old backup from which a node is started. Peers detect it because they
+remember each node's latest boot number and durable log position. They remember these only in
+memory. A backup is therefore restored only while all other members are running and know a newer
+state. The node that runs on the backup is stopped before any other process starts.
 """
 
 import errno
@@ -31,7 +32,7 @@ STEPS_MAX = 30
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A copy of a node's disk, taken during one boot."""
+    """A copy of a running node's disk, with the node's boot number and log end at that time."""
 
     boot: int
     log_end: Position

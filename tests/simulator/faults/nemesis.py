@@ -47,7 +47,7 @@ class Nemesis:
         self._repairing = False
         self._core: list[Node] = []
         self._redirecting: list[Node] = []
-        """Nodes outside the repaired quorum that can still redirect a client to it."""
+        """The nodes whose disks are stuck but that can still redirect clients to working nodes."""
         cluster.on_end = self._ended
         cluster.on_members = self._members_changed
 
@@ -106,9 +106,10 @@ class Nemesis:
         return core
 
     def _choose_core(self) -> list[Node]:
-        """Return a minimal quorum of every group, preferring members without corruption.
+        """Return a minimal set of running members that contains a quorum of every group.
 
-        A member that is rebuilding its state may be needed, because it votes and acknowledges.
+        Members with corrupt data are included only if the quorum needs them. They can still vote
+        and acknowledge entries while they rebuild their state.
         """
         alive = [node for node in self._cluster.members if node.alive]
         core = self._generator.sample(alive, len(alive))
@@ -119,16 +120,18 @@ class Nemesis:
         return core
 
     def _apply_lasting_fault(self, node: Node, inside: Sequence[int]) -> str:
-        """Apply a lasting fault to a node outside the repaired quorum, and return the fault's name.
+        """Inject a random fault into `node`, and return the fault's name.
 
-        In each direction, the node is connected to all of the quorum or to none of it. Raft
-        guarantees no progress otherwise: a leader that reaches a quorum stays leader even if other
-        nodes cannot reach it.
+        The fault lasts until ``repair`` is called. `inside` lists the network endpoints of the
+        clients and of the nodes that must keep working.
         """
         network = self._cluster.network
         fault = self._generator.choice(("dead", "cut off", "deaf", "mute", "paused", "stuck"))
         self._cluster.count(f"outside the quorum: {fault}")
         self._cluster.trace.note(node.name, f"outside the quorum: {fault}")
+        # Never cut the node off from only a part of the working quorum. Raft guarantees no progress
+        # in that case: a leader that reaches a quorum stays leader even if other nodes cannot reach
+        # it.
         network.restore_among([node.number, *inside])
         match fault:
             case "dead" if node.alive:
@@ -158,12 +161,15 @@ class Nemesis:
         return any(one.identity in known for one in self._core)
 
     def _members_changed(self) -> None:
-        """Update the addresses, because membership also changes after the faults have stopped."""
+        """Point the server addresses at current members, if fault injection has stopped."""
         if self._schedule.over:
             self._point_addresses()
 
     def _point_addresses(self) -> None:
-        """Route every address to a responsive member, because a client may know only one."""
+        """Make every server address that clients know lead to a responsive member.
+
+        A client may know only one address, and could make no progress if that node stayed down.
+        """
         members = self._cluster.members
         responsive = members if self._repairing else [*self._core, *self._redirecting]
         others = members if self._repairing else self._core
@@ -282,7 +288,7 @@ class Nemesis:
         self._schedule.later(self._options.pause_mean, resume)
 
     def _slow_down(self) -> None:
-        """Temporarily make every turn of one machine many times slower."""
+        """Make one machine process its events many times more slowly for a while."""
         node = self._victim(self._cluster.machines)
         self._cluster.count("slow machine")
         node.slowness = self._generator.uniform(2, self._options.slowness_max)

@@ -2,14 +2,15 @@
 
 The operator adds machines, promotes learners, removes members (often a leader) and, with several
 partitions, drains members. It also replaces members under a new name, and replaces a machine that
-lost its disk under the same name. Each change is a *task*: a catalog command and a completion
-condition on the member
-list. Commands are idempotent and responses may be lost, so the operator retries
-at the catalog leader until the task is done. It eventually abandons tasks that the cluster keeps
-rejecting.
+lost its disk under the same name.
 
-The operator pauses during the core phase. After the final repair, it finishes its tasks and
-replaces all lost members.
+Each change is a *task*: a catalog command and a completion condition on the member list. Commands
+are idempotent and responses may be lost, so the operator retries at the catalog leader until the
+task is done. It eventually abandons tasks that the cluster keeps rejecting.
+
+The operator pauses when fault injection stops, because a run may then test a minimal quorum on its
+own. Once all machines and links are repaired, the operator finishes its tasks and replaces all lost
+members.
 """
 
 import random
@@ -37,7 +38,10 @@ from tests.simulator.world.scheduler import MILLISECOND
 
 RETRY_INTERVAL = 150 * MILLISECOND
 ATTEMPTS_MAX = 20
-"""The number of attempts before a task is abandoned, unless it replaces a lost member."""
+"""The number of attempts after which the operator abandons a membership change.
+
+The replacement of a lost member is retried without limit.
+"""
 
 CONNECTION = 1 << 30
 """The operator's connection ID, which is higher than that of any client."""
@@ -80,7 +84,7 @@ class Operator:
         self._paused = True
 
     def finish(self) -> None:
-        """Resume the pending tasks and replace lost members."""
+        """Undo ``pause``: continue the pending membership changes and replace lost members."""
         self._paused = False
 
     def missing(self) -> str:

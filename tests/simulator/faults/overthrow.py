@@ -17,7 +17,10 @@ POLL_INTERVAL = MILLISECOND
 
 
 class Overthrow:
-    """Isolates a fraction of the new leaders of key groups, until ``over`` is set."""
+    """A fault that cuts off some leaders from the other nodes soon after their election.
+
+    It affects only the groups that store keys, not the catalog. Set ``over`` to stop it.
+    """
 
     def __init__(self, cluster: Cluster, generator: random.Random) -> None:
         self._cluster = cluster

@@ -102,7 +102,7 @@ def count_pre_votes_as_votes(patch: pytest.MonkeyPatch) -> None:
 
 
 def reject_candidates_without_state(patch: pytest.MonkeyPatch) -> None:
-    """A voter without a state rejects candidates with older logs and never helps them catch up."""
+    """A voter that lost its data wrongly blocks elections by never passing on its newer log."""
     patch.setattr(Voter, "_should_pass_on_log", lambda self, source, request: False)
     patch.setattr(follower, "REBUILDING_WAIT_TIMEOUTS", 10**6)
 
@@ -194,7 +194,7 @@ def keep_a_conflicting_log_behind_a_snapshot(patch: pytest.MonkeyPatch) -> None:
 
 
 def install_snapshot_as_leader(patch: pytest.MonkeyPatch) -> None:
-    """A flushed snapshot is installed without checking whether the replica has become leader."""
+    """A replica wrongly installs a received snapshot even if it has become leader meanwhile."""
     original = ConsensusCore.install
 
     def install(self: ConsensusCore, meta: SnapshotMeta) -> bool:
@@ -207,7 +207,7 @@ def install_snapshot_as_leader(patch: pytest.MonkeyPatch) -> None:
 
 
 def reject_entry_needed_for_commit(patch: pytest.MonkeyPatch) -> None:
-    """An oversized log rejects the entry that is needed to commit its existing entries."""
+    """A log over its size limit wrongly rejects a new leader's first entry, so nothing commits."""
 
     def log_is_overlong(self: ConsensusCore) -> bool:
         return self.log.bytes > consensus_core.LOG_OVERRUN * self.config.log_bytes_max
@@ -278,7 +278,7 @@ def commit_beyond_match_index(patch: pytest.MonkeyPatch) -> None:
 
 
 def skip_needed_full_follower(patch: pytest.MonkeyPatch) -> None:
-    """A follower with a full disk is skipped even if the others are waiting for a snapshot."""
+    """A leader wrongly stops replicating to a follower with a full disk that the quorum needs."""
     patch.setattr(ReplicaHealth, "_keeps_up", lambda self, progress: True)
 
 
@@ -315,7 +315,11 @@ class RecycledRounds(ReadRounds):
         self.answered = {}
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
-        """Start a round and count old acknowledgements of its number."""
+        """Start a round of leadership confirmation for reads.
+
+        The injected bug: acknowledgements from earlier terms count if their round number is at
+        least as high.
+        """
         started = super().start(commit, leader)
         for replica, counter in self.answered.items():
             if counter >= started.counter:
@@ -323,12 +327,15 @@ class RecycledRounds(ReadRounds):
         return started
 
     def acknowledge(self, replica: ReplicaId, round: ReadRound) -> None:
-        """Remember the acknowledged number permanently."""
+        """Record that `replica` acknowledged a read round.
+
+        The injected bug: the round number is remembered across terms.
+        """
         self.answered[replica] = max(self.answered.get(replica, 0), round.counter)
         super().acknowledge(replica, round)
 
     def reject_all(self) -> list[ReadReady]:
-        """Reject all pending reads and restart the numbering."""
+        """Reject all pending reads. The injected bug: read round numbers restart from 0."""
         self.counter = 0
         return super().reject_all()
 

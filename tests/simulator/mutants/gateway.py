@@ -45,7 +45,7 @@ def serve_grpc_get_as_stale(patch: pytest.MonkeyPatch) -> None:
 
 
 def repeat_events_after_reattach(patch: pytest.MonkeyPatch) -> None:
-    """A gRPC watch that waited for a slow reader does not skip the events that it has sent."""
+    """A gRPC watch that resumes after waiting for a slow reader wrongly sends some events twice."""
     original = Subscription._create
 
     def create(self: Subscription, position: Position) -> WatchCreate:

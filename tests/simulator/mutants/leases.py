@@ -15,7 +15,7 @@ END_OF_TIME = 1 << 62
 
 
 def resume_log_time_from_node_clock(patch: pytest.MonkeyPatch) -> None:
-    """A new leader continues log time from its own clock instead of the last stamp."""
+    """A new leader wrongly advances the timestamps of log entries to its machine's clock."""
     original = ConsensusCore.become_leader
 
     def become_leader(self: ConsensusCore) -> None:
@@ -27,7 +27,7 @@ def resume_log_time_from_node_clock(patch: pytest.MonkeyPatch) -> None:
 
 
 def resume_log_time_from_any_leader(patch: pytest.MonkeyPatch) -> None:
-    """A new leader continues from the highest log time that any earlier leader announced."""
+    """A new leader wrongly sets the log's clock to the highest time that any past leader sent."""
     original = ConsensusCore.record_log_time
 
     def record_log_time(self: ConsensusCore, log_time: int) -> None:
@@ -43,7 +43,7 @@ def resume_log_time_from_any_leader(patch: pytest.MonkeyPatch) -> None:
 
 
 def resume_log_time_from_last_entry(patch: pytest.MonkeyPatch) -> None:
-    """A new leader continues log time from the last entry, however old that entry is."""
+    """A new leader wrongly resets the log's clock to the last entry's time, losing idle time."""
     patch.setattr(ConsensusCore, "record_log_time", lambda self, log_time: None)
 
 

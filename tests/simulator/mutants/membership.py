@@ -2,8 +2,11 @@
 
 During a membership change, two disjoint majorities may exist. Three safeguards keep them from
 conflicting: joint configurations, non-voting learners and unique replica IDs. Each mutant removes a
-safeguard. A change that does not wait for an entry of the leader's own term needs two competing
-leaders; ``tests/scripts/consensus/reconfigure_of_two_leaders.txt`` covers that case.
+safeguard.
+
+One known bug has no mutant here: a leader starts a change before it has committed an entry of its
+own term. That bug shows only with two competing leaders, so a scripted test covers it:
+``tests/scripts/consensus/reconfigure_of_two_leaders.txt``.
 """
 
 from dataclasses import replace

@@ -1,11 +1,12 @@
 """The list of mutants: bugs that real systems have shipped, each with a profile that exposes it.
 
 A passing simulation is meaningful only if the simulator can detect bugs. A *mutant* is one bug that
-is patched into the product for one run, and the simulator must detect it. Antithesis and etcd do
-the same with old releases that have known bugs ("brown M&M").
+is patched into the product for one run, and the simulator must detect it. Antithesis and etcd
+validate their tests in a similar way, with old releases that have known bugs.
 
-Each mutant's profile makes the bug likely, so that at most :data:`SEEDS_MAX` seeds are needed
-(``test_mutants.py``). The campaign also searches for every mutant with the untuned general swarm.
+A *profile* adjusts the random options of a run. Each mutant's profile makes its bug likely, so that
+at most :data:`SEEDS_MAX` seeds are needed (``test_mutants.py``). ``campaign.py`` also searches for
+every mutant without that tuning, using many more seeds.
 """
 
 from collections.abc import Iterator
@@ -48,11 +49,14 @@ class Mutant(Planted):
 
     @property
     def swarm(self) -> str:
-        """The name of the untuned profile that can detect the mutant, given enough seeds."""
+        """The name of the general-purpose fault profile with which to search for this mutant.
+
+        Unlike ``profile``, it is not tuned for this bug, so it may need many more seeds.
+        """
         return "paxos" if "paxos" in self.profile.__name__.split("+") else "general_swarm"
 
     def seeds(self) -> Iterator[int]:
-        """Return the seeds 1 to SEEDS_MAX, starting with the hint."""
+        """Return the seeds 1 to SEEDS_MAX. The seed that last detected this mutant comes first."""
         return seeds_from(self.hint, SEEDS_MAX)
 
     def run(

@@ -51,7 +51,7 @@ def compare_accepted_logs_by_length(patch: pytest.MonkeyPatch) -> None:
 
 
 def count_late_votes(patch: pytest.MonkeyPatch) -> None:
-    """A vote that arrives during log recovery counts even if its voter has accepted more."""
+    """A late vote wrongly counts even if the voter's log is ahead of the log being recovered."""
     original = LogRecovery.step
 
     def step(self: LogRecovery, source: ReplicaId, message: ConsensusMessage) -> None:

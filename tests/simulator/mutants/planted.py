@@ -14,7 +14,10 @@ class Planted:
 
     plant: Plant
     seen_in: str
-    """The real bug, or the rule that the mutant violates."""
+    """The origin of the mutant: a real bug that it reproduces, or a rule that it violates.
+
+    Examples are "etcd#7331" and "Raft paper, 5.4.1".
+    """
 
     @property
     def name(self) -> str:
@@ -28,6 +31,6 @@ class Planted:
 
 
 def seeds_from(hint: int, seeds_max: int) -> Iterator[int]:
-    """Yield the seeds 1 to `seeds_max`, starting with `hint`."""
+    """Yield `hint` first, and then the other seeds from 1 to `seeds_max` in ascending order."""
     yield hint
     yield from (seed for seed in range(1, seeds_max + 1) if seed != hint)

@@ -40,7 +40,7 @@ def acquire_without_recheck(patch: pytest.MonkeyPatch) -> None:
 
 
 def acquire_with_expired_lease(patch: pytest.MonkeyPatch) -> None:
-    """The first waiter acquires the lock even though its lease expired while it waited."""
+    """The first waiter wrongly acquires the lock although its lease expired while it waited."""
     patch.setattr(Contender, "is_held", True)
 
 

@@ -23,7 +23,7 @@ def confirm_unsynced_write(patch: pytest.MonkeyPatch) -> None:
 
 
 def forget_peer_hellos(patch: pytest.MonkeyPatch) -> None:
-    """A node ignores a peer's earlier hellos, so it accepts an outdated copy of a disk."""
+    """A node forgets earlier handshakes, so it wrongly accepts a peer restored from an old disk."""
 
     def validate_as_new(own: LocalNode, other: PeerHello, before: object, reached: object) -> None:
         validate_hello(own, other)
@@ -37,5 +37,5 @@ def leak_request_quota(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_resume_slow_client(patch: pytest.MonkeyPatch) -> None:
-    """A client that was slow once receives nothing more, even after it catches up."""
+    """A node wrongly never resumes sending to a slow client, even after the client catches up."""
     patch.setattr(ClientStream, "written", lambda self: None)

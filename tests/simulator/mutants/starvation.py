@@ -20,7 +20,7 @@ def share_one_upkeep_slot(patch):
 
 
 def propose_only_the_first_upkeep(patch):
-    """A leader deletes old transaction records only at a tick at which no lease is due."""
+    """A leader proposes one maintenance command per tick, so lease expiry starves other cleanup."""
     original = KvMachine.maintenance
     patch.setattr(KvMachine, "maintenance", lambda self, log_time: original(self, log_time)[:1])
 

@@ -35,7 +35,7 @@ CONTROL_RUNS = [
         | {(each.profile.__name__, each.scenario) for each in MUTANTS if each.scenario}
     )
 ]
-"""The (profile, scenario) pairs of the control runs."""
+"""The (fault profile, scenario) pairs to run without a mutant. These runs must pass."""
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -61,7 +61,10 @@ def searches(
 def controls(
     pool: ProcessPoolExecutor, request: pytest.FixtureRequest
 ) -> dict[tuple[str, str], list[Future[Outcome]]]:
-    """Start the control runs for all selected profiles."""
+    """Start the simulations without a mutant that the selected tests need.
+
+    Return their futures by (fault profile name, scenario).
+    """
     return {
         (name, scenario): [
             pool.submit(run_one, seed, name, scenario=scenario) for seed in CONTROL_SEEDS

@@ -109,13 +109,13 @@ def skip_read_only_validation(patch: pytest.MonkeyPatch) -> None:
     async def validate(
         self: Transaction, parts: dict[int, TransactionPart], deadline: float
     ) -> None:
-        """Skip the validation."""
+        """Do nothing, instead of validating the transaction's reads. This is the injected bug."""
 
     patch.setattr(Transaction, "_validate", validate)
 
 
 def start_watch_ignoring_locks(patch: pytest.MonkeyPatch) -> None:
-    """A watch's start revision is read with a key that no transaction locks."""
+    """A watch wrongly picks its start revision without waiting for transactions on its keys."""
     original = Caller.revisions
 
     async def revisions(

@@ -26,7 +26,7 @@ def skip_events_at_catch_up(patch: pytest.MonkeyPatch) -> None:
 
 
 def repeat_events_after_catch_up(patch: pytest.MonkeyPatch) -> None:
-    """A watch receives the events of the batch during which it caught up a second time."""
+    """A watch that catches up with the live events wrongly receives the latest batch twice."""
     original = GroupWatches._run
 
     def run(
