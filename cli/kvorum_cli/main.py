@@ -74,7 +74,7 @@ COMMANDS = {
     "bench": "kvorum_cli.commands.bench",
     "completion": "kvorum_cli.commands.completion",
 }
-"""The module that defines each command as a function of the same name, in help order."""
+"""Maps each command name to the module that defines the command, in the order of ``--help``."""
 
 
 @click.group(

@@ -251,10 +251,10 @@ class _Block:
 
 
 _begun = threading.local()
-"""Thread-local storage that passes the state of a `with` statement to `BlockingContext.__enter__`.
+"""Thread-local storage for the `with` statement that the thread is about to enter.
 
-Python looks up `__exit__` just before it calls `__enter__`. That lookup stores a new `_Block` in
-the `block` attribute.
+The `_Exit` descriptor stores a record of the statement here, and `BlockingContext.__enter__` reads
+that record.
 """
 
 
@@ -296,6 +296,7 @@ class _Exit:
     def __get__(self, twin: Blocking[Any] | None, kind: type) -> Callable[..., bool | None]:
         if twin is None:
             return _exit_without_with
+        # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
         block = _begun.block = _Block(twin)
 
         def dropped(_: object) -> None:

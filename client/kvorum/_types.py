@@ -743,7 +743,9 @@ class NodeStatus:
     loop_lag_ms: float
     alarms: tuple[str, ...]
     partitions: tuple[Partition, ...] = ()
-    """The node's partition table. It knows the leaders only of the groups that it holds."""
+    """The partitions, as known to this node. A partition's leader is reported only if the node has
+    a replica of that partition.
+    """
     answered: int = 0
     """The number of client requests served since the node started."""
     dns_answered: int = 0
@@ -761,9 +763,13 @@ class NodeStatus:
     in_flight: int = 0
     """The number of client requests in progress."""
     write_pressure: float = 0.0
-    """The backlog of rows to write to disk, from 0 to 1. At 1 the node admits no writes."""
+    """The backlog of rows to write to disk, as a fraction of the allowed backlog. At 1 the node
+    admits no writes.
+    """
     activity: tuple[Activity, ...] = ()
-    """The statistics of the last few minutes, oldest first, if they were requested."""
+    """The node's request counts and latencies in the last few minutes, one item per interval,
+    oldest first. Empty unless requested.
+    """
     election_timeout_ms: int = 0
     """The time after which an unresponsive leader is replaced. Release 0.1 leaves this and all
     following fields unset.
@@ -772,7 +778,7 @@ class NodeStatus:
     open_files_max: int = 0
     """The process's limit for `open_files`, which counts files and connections."""
     compiled: bool = False
-    """Whether the node's core is compiled to machine code."""
+    """Whether the server's performance-critical modules are compiled with mypyc."""
     wall_time: float = 0.0
     """The node's clock, as Unix time."""
     clock_steps: int = 0

@@ -7,8 +7,10 @@ would then assume that it still holds a lock that expired hours ago.
 import time
 
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""macOS has no CLOCK_BOOTTIME; its CLOCK_MONOTONIC includes suspend time. Windows has neither
-clock, and its ``time.monotonic`` includes suspend time.
+"""The id of a monotonic clock that keeps counting during system suspend.
+
+This is CLOCK_BOOTTIME on Linux and CLOCK_MONOTONIC on macOS. It is None on Windows, where
+``time.monotonic`` already includes suspend time.
 """
 
 

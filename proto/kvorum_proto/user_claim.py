@@ -1,13 +1,13 @@
-"""The user name that a client sends in place of a token while it has none.
+"""Encode and decode a claim: the user name that a client sends if it has no login token.
 
-A claim proves nothing. If auth is enabled, a node accepts the connection only if the client's
-certificate names the same user, so a client never acts as a user other than the one it names.
+A claim is not proof of identity. If auth is enabled, a node accepts the connection only if the
+client's certificate names the same user.
 """
 
 PREFIX = "user."
-"""The prefix of an encoded user name, which a client sends while it has no login token.
+"""The prefix that distinguishes an encoded user name from a login token.
 
-A login token never contains a dot, so it cannot be mistaken for an encoded user name.
+No login token starts with "user.", because tokens never contain a dot.
 """
 NAME_BYTES_MAX = 100
 """The maximum number of bytes of a user name that a client sends in place of a login token.

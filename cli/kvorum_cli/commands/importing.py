@@ -243,7 +243,8 @@ class Writer:
         self.has_started = False
         self.written = 0
         self.expired = 0
-        """The number of keys that were not written because their new lease had already expired."""
+        """The number of keys that were not written because their lease expired during the import.
+        """
 
     async def run(self, client: AsyncClient) -> None:
         """Write all imported entries to the cluster. If an entry exceeds the cluster's size or TTL

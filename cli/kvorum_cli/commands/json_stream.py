@@ -17,7 +17,10 @@ from kvorum_proto.user_files import encoding_of
 
 CHUNK_BYTES = 1 << 16
 VALUE_CHARACTERS_MAX = 16 << 20
-"""Enough for the largest key and value, even if every byte is a six-character escape."""
+"""The maximum length of one JSON value in the input, in characters.
+
+The largest key-value pair fits, even if every byte is written as a six-character escape.
+"""
 LOOKAHEAD = 64
 """The number of characters that `JsonStream.starts_with` can match."""
 _SPACE = re.compile("[ \t\n\ufeff\x1a]*")

@@ -25,7 +25,7 @@ from kvorum_cli.views.output import escape, name_of, write_note
 
 TOKEN_VARIABLE = "KVORUM_FENCING_TOKEN"
 QUIET_SECONDS = 1.0
-"""After waiting this long, print the current holder."""
+"""How long the CLI waits for a lock or leadership before it prints the current holder."""
 
 command_argument = click.argument(
     "command", nargs=-1, type=click.UNPROCESSED, metavar="-- COMMAND..."

@@ -41,10 +41,10 @@ from kvorum_cli.views.table import (
 T = TypeVar("T")
 
 EXPECTED_FIRST_LEVEL = 2
-"""The lowest cluster feature level at which ``kvorum member remove`` can cancel a replacement.
+"""The lowest feature level (cluster-wide protocol version) at which ``kvorum member remove`` can
+tell a member from its pending replacement of the same name.
 
-After ``kvorum member replace``, a member and the new node that will replace it can have the same
-name. From this level on, removing that name removes only the new node. Below it, both are removed.
+From this level on, removing that name removes only the replacement. Below it, both are removed.
 """
 
 POLL_SECONDS = 0.2

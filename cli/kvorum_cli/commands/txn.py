@@ -48,7 +48,10 @@ from kvorum_cli.views.output import (
 from kvorum_proto.user_files import decode_text
 
 TEXT_BYTES_MAX = 8 << 20
-"""Large enough for a maximum-size value in which every byte is a four-character escape."""
+"""The maximum size of the input of ``kvorum txn``.
+
+The largest value fits, even if every byte is written as a four-character escape.
+"""
 
 
 @click.command(

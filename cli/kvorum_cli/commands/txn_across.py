@@ -1,12 +1,12 @@
-"""Run a txn as an SDK transaction when it spans partitions or exceeds the txn limits.
+"""The fallback of ``kvorum txn`` for input that cannot be sent as one request.
 
-The conditions are evaluated on the transaction's reads, and the chosen branch becomes its writes.
-The result is still atomic: the commit validates all reads, and the transaction is retried if any
-has changed.
+The input is a txn: a list of conditions, a then branch and an else branch. If it spans partitions
+or is too large, this module runs it with `AsyncClient.run_transaction` instead. The client reads
+the keys, evaluates the conditions and commits the writes of the chosen branch. This is still
+atomic, because the client starts again if a key that it read has changed before the commit.
 
-Unsupported operations are rejected before anything is written: leases and TTLs belong to one
-partition, and a nested txn would have conditions on uncommitted writes. The result has no revision,
-because each partition has its own.
+Leases, TTLs and nested txns are not supported, and are rejected before anything is written. The
+result has no revision, because each partition has its own.
 """
 
 from __future__ import annotations
@@ -64,9 +64,9 @@ def check_operation(operation: Operation, reason: str) -> None:
     match operation:
         case Put(lease=None, ttl=None) | Get() | Delete() | DeleteRange() | Scan() | Increment():
             return
-        case Put():
+        case Put():  # a lease or a TTL belongs to one partition
             problem = "a lease or a ttl"
-        case _:
+        case _:  # its conditions could depend on earlier writes, which are not committed yet
             problem = "a nested txn"
     if reason == SPREAD:
         raise Stop(

@@ -1,8 +1,11 @@
-"""Track the cluster's current endpoints, for child commands and for reconnecting.
+"""Keep an up-to-date list of the cluster's addresses.
 
-The configured endpoints come first, unchanged, because they may be DNS names or the only route to
-the cluster. The members that hold partitions follow, in case the configured machines were replaced.
-The current client already knows them, so no request is needed.
+The CLI uses the list to reconnect, and passes it to the subprocesses that it runs.
+
+The list starts with the configured endpoints, because they may be DNS names or the only route to
+the cluster. It continues with the addresses of the members that store partitions, in case the
+configured machines have been replaced. The SDK client already has those addresses, so updating the
+list needs no request.
 """
 
 from __future__ import annotations

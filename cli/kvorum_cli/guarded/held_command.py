@@ -1,8 +1,9 @@
-"""Run a command only while a lock, leadership or job is held.
+"""Run a command only while the CLI holds a lock, an election's leadership or a job from a queue.
 
-The holder knows how long its lease is guaranteed to last, even if the cluster is unreachable.
-Shortly before that time, the command gets SIGTERM, and it gets SIGKILL just before another client
-could take over. The command runs in its own process group, which is terminated with it.
+Each of these is held through a lease. The CLI knows the earliest time at which the lease can
+expire, even if the cluster is unreachable. If the lease is not renewed, the command gets SIGTERM
+shortly before that time. It gets SIGKILL just before another client could take over. The command
+runs in its own process group, and the signals go to the whole group.
 
 A ``watchdog`` process sends these signals, so they are sent even if this process is killed. To its
 caller, ``kvorum lock NAME -- COMMAND`` behaves like COMMAND: same terminal, signals and exit code.

@@ -25,7 +25,10 @@ GRACE_SECONDS = 5.0
 POLL_SECONDS, WAIT_SECONDS_MAX = 0.01, 0.5
 OVERDUE = 3
 DEADLINE = struct.Struct("d")
-"""The message on the pipe: a deadline on the clock of :func:`now`."""
+"""The binary format in which the CLI sends the watchdog a deadline for killing the command.
+
+A deadline is a time in seconds, as returned by :func:`now`.
+"""
 DEADLINES_MAX = 512
 MARKER_VARIABLE = "_KVORUM_COMMAND"
 """An inherited environment variable that identifies the command's descendants, even orphans.

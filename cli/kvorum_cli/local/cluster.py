@@ -79,7 +79,7 @@ class Manifest:
     consensus: str = PROTOCOL_DEFAULT
     write_quorum: int = 0
     dns: bool = False
-    """Whether the nodes serve DNS. Once enabled, it stays enabled."""
+    """Whether the nodes serve DNS. ``kvorum up --dns`` enables this for all later runs too."""
     tls: bool = False
     """Whether the nodes use TLS. A later ``up`` can change it."""
     lost: tuple[LocalNode, ...] = ()

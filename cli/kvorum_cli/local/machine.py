@@ -27,7 +27,7 @@ FREE_BYTES_MIN = 1 << 30
 STEP_SECONDS_MAX = 0.05
 
 Finding = tuple[str, str, str]
-"""Severity, text and remedy, as in the SDK's ``Problem``."""
+"""A problem that ``kvorum doctor`` found on this machine, as (severity, description, remedy)."""
 
 
 def findings(directory: Path) -> Iterator[Finding]:

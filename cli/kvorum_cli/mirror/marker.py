@@ -29,11 +29,7 @@ from kvorum_cli.mirror.store import Entry, Revisions, Store, key_in_each_partiti
 
 OVERWRITE = "--overwrite replaces and deletes keys until the destination equals the source"
 OWN_REVISIONS_MAX = 100
-"""The maximum number of its own write revisions that ``kvorum mirror`` lists in a `Marker`.
-
-If there are more, the oldest are dropped. Writes by other clients before a dropped revision may
-then go undetected.
-"""
+"""The maximum length of `Marker.own_revisions`, the list of the mirror's own recent writes."""
 
 
 class Marker(NamedTuple):
@@ -44,17 +40,17 @@ class Marker(NamedTuple):
     """
 
     origin: str = ""
-    """A digest of the source's cluster id and the excluded prefixes."""
+    """A hash of the mirror's configuration: the id of the cluster that it copies, and the key
+    prefixes that it skips. A restarted mirror ignores a marker that has a different hash.
+    """
     process: str = ""
     source_revision: int = 0
-    """The revision of the cluster being copied when this record was written, summed over all of
-    that cluster's partitions.
-    """
+    """The sum of the source cluster's partition revisions at the time this marker was written."""
     large_key: str = ""
-    """The hash of a key whose value is too large for a txn, or "".
+    """The hash of a key that the mirror is about to write with a plain put, or "" if there is none.
 
-    ``kvorum mirror`` is about to write that key with a plain put. The hash identifies the put as
-    the mirror's own write.
+    The mirror does this when a value is too large for a txn. It assumes that a change to this key
+    is its own write, not a write by another client.
     """
     nonce: str = ""
     checked: int = 0
@@ -62,8 +58,9 @@ class Marker(NamedTuple):
     for writes by other clients.
     """
     own_revisions: Sequence[int] = ()
-    """The revisions of the mirror's own recent writes to the destination cluster. Only revisions
-    that its check for writes by other clients has not reached yet are listed.
+    """The revisions at which the mirror itself recently wrote to the destination cluster.
+
+    The mirror uses them to distinguish its own writes from those of other clients.
     """
     revision: int = 0
     """The revision at which this record was stored in the destination cluster.
@@ -117,6 +114,8 @@ class Marker(NamedTuple):
         """
         checked = max(checked, self.checked)
         own = sorted({one for one in (*self.own_revisions, *written) if one > checked})
+        # If the list is too long, its oldest revisions count as checked. An earlier write by
+        # another client may then go undetected.
         while own and (own[0] == checked + 1 or len(own) > OWN_REVISIONS_MAX):
             checked = own.pop(0)
         return self._replace(checked=checked, own_revisions=tuple(own))

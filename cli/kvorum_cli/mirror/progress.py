@@ -23,7 +23,9 @@ class Progress:
     state: Literal["copying", "following", "waiting", "done", "stopped"] = "copying"
     compared: int = 0
     total: int = 0
-    """The number of keys with the prefix in the source, including the excluded ones."""
+    """The number of keys under the mirrored prefix in the source cluster, including any that
+    ``--exclude`` skips.
+    """
     written: int = 0
     deleted: int = 0
     leases: int = 0

@@ -67,7 +67,9 @@ class Session:
         self._writer = Writer(self._destination, self._markers, self.leases, self._progress)
         self._writing = asyncio.Lock()
         self._position: Revisions = {}
-        """The revisions of the source up to which all changes have been written."""
+        """Maps each partition of the source cluster to the revision up to which its changes have
+        been copied to the destination cluster.
+        """
         self._buffer: asyncio.Queue[Changes] = asyncio.Queue()
         self._buffered_bytes = 0
 

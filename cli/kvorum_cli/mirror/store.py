@@ -8,7 +8,10 @@ from kvorum_cli.exits import Exit, Stop
 from kvorum_proto.wire.tokens import partition_of
 
 Revisions: TypeAlias = dict[int, int]
-"""A revision for each partition. Partitions are numbered from 1, and etcd has only one."""
+"""Maps a partition number, starting from 1, to a revision of that partition.
+
+The mirror also supports etcd clusters, and treats them as having a single partition.
+"""
 
 PROGRESS_SECONDS = 0.5
 """How often a watch asks the server up to which revision it has sent all events."""

@@ -1,8 +1,9 @@
-r"""Format keys and values, which are bytes, as text or JSON.
+"""Format keys and values, which are bytes, as text or JSON.
 
-Text is written unchanged. Invalid UTF-8 and control characters never reach a terminal unescaped.
-:func:`escape` is reversible: a quoted word in a txn file accepts its output. JSON uses base64 and
-an ``..._encoding`` field for bytes that are not UTF-8.
+Printable text is written unchanged. On a terminal, invalid UTF-8 and control characters are
+escaped. Escaping is lossless: ``kvorum txn`` accepts the same escapes in quoted strings.
+
+In JSON, bytes that are not UTF-8 are encoded as base64 and marked by an ``..._encoding`` field.
 """
 
 from __future__ import annotations

@@ -13,8 +13,10 @@ CATALOG_GROUP = 0
 LAG_MAX = 1000
 """The number of entries that a replica may lag before it is reported."""
 LOOP_LAG_MS_MAX = 250.0
-"""A node that stalls for longer risks being considered dead: the shortest election timeout is 500
-ms by default.
+"""The event loop lag of a node, in milliseconds, above which a problem is reported.
+
+Other nodes may consider a stalled node dead after the election timeout, which is at least 500 ms by
+default.
 """
 FREE_BYTES_MIN = 1 << 30
 SEVERITIES = ("critical", "warning", "note")

@@ -1,8 +1,11 @@
-"""Batch a client's queued requests into frames, the messages that it sends to a node.
+"""Pack a client's queued requests into frames, the messages that it sends to a node.
 
 All queued requests for one node are sent together, because each frame costs system calls, wake-ups
 and an fsync. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
-request is sent alone. Writes are already serialized (see `call`), so a batch is a concatenation.
+request is sent alone.
+
+Within a frame, writes are grouped into batches. Each write is already encoded as protobuf, so a
+batch is built by concatenating the encoded writes.
 
 Urgent writes, such as lease renewals, come first in a frame and form a separate batch that is
 marked as urgent. An overloaded node can then accept that batch while it rejects the other writes.

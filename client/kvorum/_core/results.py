@@ -1,7 +1,8 @@
-"""Convert `Result` messages to the types in `_types`.
+"""Convert a node's protobuf `Result` messages to the SDK's result types.
 
-A `Decoder` names the oneof field (the arm) that a response must have, and converts it. Any other
-arm except an error is a protocol violation and closes the stream.
+Each kind of request has a `Decoder`, which names the expected field of the `Result` and converts
+that field. A response must contain either that field or an error. Otherwise the node has violated
+the protocol, and the client closes the connection.
 """
 
 from collections.abc import Callable, Sequence

@@ -95,9 +95,8 @@ class Route:
         self.log_time_received_at = NEVER
         self.is_spread = False
         self.rejections: dict[Link, NodeHealth] = {}
-        """Maps the connection to each node that has rejected this group's reads to a record of
-        whether the node is still excluded from load balancing. Used only if the reads are load
-        balanced.
+        """The health of the nodes that have rejected this group's reads, keyed by connection. Load
+        balancing uses it to avoid those nodes for a while.
         """
         self.share = ALL_WAITING
         """The maximum number of queued requests to send in the next message.
@@ -105,9 +104,8 @@ class Route:
         The load balancer sets it to divide reads among the replicas.
         """
         self.is_probing = False
-        """Whether the next read tests if a failed node has recovered.
-
-        A healthy node gets the same read, so that the caller does not depend on the failed node.
+        """Whether the next read is sent to two nodes: to a failed node, to test whether it has
+        recovered, and to a healthy node, in case it has not.
         """
 
     def has_work(self) -> bool:

@@ -1,16 +1,14 @@
-"""Read a range page by page from one or more groups.
+"""Read a range of keys page by page from one or more Raft groups.
 
-A group returns a page of items and the key at which to continue. The first page fixes the revision
-for the following ones, so concurrent writes are invisible. A stale scan may read later pages from
-any replica; the dispatcher skips replicas that have not reached the revision.
+Keys are distributed by hash, so a range generally spans all groups. Their items are merged by key.
 
-Keys are distributed by hash, so a range generally spans all groups, and their items are merged by
-key.
+A group returns a page of items and the key at which to continue. All pages of a group are read at
+the revision of its first page, so concurrent writes are invisible. If the scan allows stale reads,
+later pages may come from any replica that has reached that revision.
 
-The results are passed on as whole pages, not as single items. The blocking client receives them
-from a background thread, and so needs only one thread switch per page.
-
-Each page is a new list. A consumer that clears it releases the items while the scan is suspended.
+The scan yields whole pages, not single items. The blocking client receives them from a background
+thread, and so needs only one thread switch per page. Each page is a new list, so the caller may
+clear it to free the items before it requests the next page.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence

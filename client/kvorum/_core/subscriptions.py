@@ -51,8 +51,8 @@ class Reader:
         bytes).
         """
         self.taken: deque[tuple[Feed, Event]] = deque()
-        """The events that the application will read next, each paired with the per-partition
-        subscription that received it. Unlike `events`, this queue can be read from another thread.
+        """The events that the application will read next, as (subscription, event) pairs. This
+        queue may be read from another thread.
         """
         self.last_feed: Feed | None = None
         """The per-partition subscription that delivered the event which the application is now
@@ -123,7 +123,9 @@ class Feed:
         self.reader = reader
         self.revision = create.from_revision
         self.seen = 0
-        """The number of events received for `revision`."""
+        """The number of events received so far with the revision `self.revision`. After a
+        reconnect, the node sends these events again, and the client skips them.
+        """
         self.received = 0
         self.read = 0
         """The number of received events that were read. It is separate from `received`, because
@@ -191,9 +193,13 @@ class NodeFeeds:
     def __init__(self, link: Link, rank: float) -> None:
         self.link = link
         self.rank = rank
-        """A random tie-breaker between nodes, so that clients choose different ones."""
+        """A random number that this client assigns to the node. Among equally suitable nodes, the
+        one with the lowest number serves a watch, which spreads clients across the nodes.
+        """
         self.rejected_until: dict[int, float] = {}
-        """The groups that the node rejected, and when each may be retried."""
+        """Maps a Raft group to the time until which this node is not asked to watch that group,
+        for example because the node rejected an earlier request.
+        """
         self.begin(0.0)
 
     def begin(self, now: float) -> None:
@@ -206,7 +212,9 @@ class NodeFeeds:
         self.progress_requests: set[int] = set()
         """The groups for which to request a progress notification."""
         self.listeners: list[tuple[int, Promise]] = []
-        """The waiters for a group's next progress notification or the end of the stream."""
+        """The (Raft group, future) pairs of tasks that wait for this node to report a group's watch
+        progress. The futures also complete when the connection to the node ends.
+        """
         self.progress: dict[int, WatchProgress] = {}
         """The latest progress notification of each group."""
         self.received_at = now

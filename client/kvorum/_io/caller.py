@@ -58,7 +58,9 @@ class Caller:
     client's namespace, or empty if the client has none.
     """
     span_target: SpanTarget | None = None
-    """The database that this client's OpenTelemetry spans describe, or None for no spans."""
+    """The name and attributes that identify the cluster in this client's OpenTelemetry spans, or
+    None if tracing is disabled.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""The time that a read-modify-write loop must have left before it sends another commit."""
+"""Decide whether a transaction has enough time before its deadline to retry its commit."""
 
 import asyncio
 

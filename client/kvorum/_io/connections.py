@@ -42,7 +42,7 @@ class Connections:
         self.on_new_loop: Callable[[], None] = lambda: None
         """Called when the client moves to another event loop."""
         self.background_calls: set[asyncio.Future[Any]] = set()
-        """Calls without a waiter. `close` waits briefly for them."""
+        """The requests in flight whose results no task awaits. `close` waits briefly for them."""
         self._unusable_reason = ""
         self._lookups: Lookups | None = None
         self._pump: Pump[ServerFrame] | None = None

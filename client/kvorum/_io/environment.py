@@ -42,8 +42,8 @@ class Environment:
 
     connect: Connect = Stream
     dial: Dial = dial
-    """The function that opens a stream for an administrative request to one specific node, such as
-    a status or backup request.
+    """The function that opens a connection to one specific node for an administrative request, such
+    as a status or backup request.
     """
     look_up: LookUp = resolve_name
     randomness: random.Random = field(default_factory=random.SystemRandom)

@@ -51,7 +51,9 @@ The leader can then process these requests while the application creates more. O
 and the client would each be idle half of the time.
 """
 STALL_SECONDS = 0.25
-"""A callback that runs this late means that the event loop was stalled."""
+"""The event loop counts as stalled if a callback runs more than this many seconds after its
+scheduled time.
+"""
 
 Frame = TypeVar("Frame", ServerFrame, WatchedFrame)
 Frame_contra = TypeVar("Frame_contra", ServerFrame, WatchedFrame, contravariant=True)

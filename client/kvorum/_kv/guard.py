@@ -1,9 +1,14 @@
 """Notify an `async with` block that its lock or lease is lost.
 
-The `lost` event is set, and the block raises on exit unless it has already failed. With `cancel`,
-the block's task is cancelled and the error replaces the `CancelledError`, as in `asyncio.timeout`;
-a thread cannot be cancelled. None of this stops a write in flight. Only the protected resource can
-reject it, by checking a fencing token.
+When that happens, the `lost` event is set. On exit, the block raises `LockLost` or `LeaseLost`,
+unless it is already raising another exception.
+
+With `cancel_on_loss`, the task that runs the block is also cancelled. The block then raises
+`LockLost` or `LeaseLost` instead of `CancelledError`. This does not apply to the blocking client,
+because a thread cannot be cancelled.
+
+None of this stops a write that is in flight. Only the protected resource can reject such a write,
+by checking a fencing token.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Renew all leases of one client together, and revoke them when they are released.
 
 Revocation is best effort. Renewal stops first, so a lease expires after its TTL even if the
-revocation is lost. No cleanup is mandatory, which makes every recipe safe to cancel at any await.
+revocation is lost. Code that uses leases, such as a lock, can therefore be cancelled safely at any
+`await`.
 """
 
 import asyncio
@@ -20,7 +21,9 @@ keeper polls its own clock to detect leases that expired during a suspend.
 DELETION_POLL_SECONDS = 0.05
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
-"""Ids are random positive int64 values; collisions are negligible."""
+"""The number of random bits drawn for a lease id, which is a positive int64. Collisions are
+negligible.
+"""
 SHOWN_LEASE_BITS = 53
 """The number of bits in the random lease ids that `grant_lease` returns. These ids may end up in
 JSON, and JavaScript and jq round larger integers.

@@ -37,13 +37,16 @@ from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate, WatchedFrame
 
 Places: TypeAlias = Mapping[int, int] | Mapping[str, int]
-"""The first revision to deliver, by group. JSON turns the group numbers into strings."""
+"""The position from which a watch resumes: a map from each Raft group's number to the first
+revision to deliver. The numbers may be strings, so that a position saved as JSON is accepted.
+"""
 
 NOTHING_WRITTEN = 1
 """The revision of a group before its first write."""
 PAGE_ITEMS_MAX = 1000
 EVENTS_MAX = 1000
-"""The maximum number of events that a blocking watch fetches from its loop per call."""
+"""The maximum number of events that a blocking watch fetches from the background thread at a time.
+"""
 
 SILENCE_SECONDS = 1.0
 """The time without events after which a watch asks the leader whether its serving node lags behind.
@@ -84,15 +87,16 @@ class Watch:
         self._from_revision = from_revision
         self._timeout = timeout
         self._beginning: asyncio.Future[dict[int, int]] | None = None
-        """The task that determines the start revisions of this watch. It keeps running if the call
-        that started the watch is cancelled, so that the next call gets the same revisions.
+        """The task that determines the revision at which this watch starts in each Raft group. It
+        keeps running if the caller is cancelled, so that cancellation cannot change those
+        revisions.
         """
         self._begins: dict[int, int] = {}
-        """The start revision of each group."""
+        """Maps each Raft group to the revision at which this watch started in that group."""
         self.checks_silence = False
-        """Whether this watch, when idle, asks the leader if the serving node lags behind, and then
-        switches to another node. Locks and queues enable this, so that a waiting client is woken
-        promptly.
+        """Whether this watch, while it receives no events, checks that its node keeps up with the
+        leader. If the node lags, the watch moves to another node. Locks and queues enable this, so
+        that a waiting client is woken promptly.
         """
         self._reader: Reader | None = None
         self._pump: Pump[WatchedFrame] | None = None

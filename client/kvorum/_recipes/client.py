@@ -55,7 +55,9 @@ class RecipeClient(KeyValue):
         concurrent updates of that key share. An entry disappears when the last update ends.
         """
         self.holds: dict[tuple[bytes, object], Hold] = {}
-        """The held locks, by key prefix and owner."""
+        """The locks that this client holds, keyed by (the lock's key prefix, the task or thread
+        that holds the lock).
+        """
         self.waiting: set[tuple[bytes, object]] = set()
         """The lock acquisitions that are in progress, as pairs of the lock's key prefix and the
         acquiring thread or task.

@@ -30,7 +30,8 @@ PAUSE_SECONDS = 0.05
 prevents a busy loop when requests fail immediately.
 """
 TOKEN_DIGITS = 16
-"""The number of hexadecimal digits of the token at the end of the key."""
+"""The number of hexadecimal digits of the fencing token with which each key in a wait queue ends.
+"""
 
 
 class Contender:
@@ -55,7 +56,9 @@ class Contender:
         """
         self.kept_lease = kept_lease
         self.ended = ended
-        """A future that gets the reason if the lease is lost. A released lease is never lost."""
+        """A future that completes if the lease is lost. Its result is a string that gives the
+        reason. Releasing the lease deliberately does not complete the future.
+        """
 
     @property
     def is_held(self) -> bool:

@@ -12,7 +12,9 @@ from kvorum._types import Bytes
 T = TypeVar("T")
 
 PAUSE_SECONDS = 0.5
-"""The delay before the next campaign, which also lets another candidate take over."""
+"""The delay before a client rejoins an election after an outage or after losing its leadership. The
+delay gives another candidate time to take over.
+"""
 
 OUTAGES = (Unavailable, DeadlineExceeded, UnknownOutcome)
 LOSSES = (LeaseLost, LeaseNotFound)

@@ -79,8 +79,8 @@ class Lock:
         the lock was lost and then acquired again before the old holder released it.
         """
         self._guarded: Hold | None = None
-        """The record of the most recent acquisition of this lock. Only the loss of this acquisition
-        sets the `lost` event.
+        """The most recent acquisition of this lock. The `lost` event is set only if the lease of
+        this acquisition is lost, not the lease of an earlier one.
         """
         self._reentrant = reentrant
 

@@ -1,8 +1,8 @@
-"""Read a small range and follow its changes, for recipes.
+"""Keep a local copy of a small range of keys, such as the wait queue of a lock.
 
-A mirror reads its range once, with all pages at one revision, and then watches from the next
-revision. After a compaction it reads the range again and misses only the intermediate states.
-Unlike the public `View`, it yields every change separately and in order.
+The range is read once, at a single revision, and then watched from the next revision. If a
+compaction interrupts the watch, the range is read again, and only the intermediate states are
+missed. Every change is yielded separately and in order.
 """
 
 import asyncio

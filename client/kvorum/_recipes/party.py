@@ -31,7 +31,9 @@ from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._types import Bytes, Duration, Participant
 
 RETRY_SHARE = 0.1
-"""The delay after a failed attempt to rejoin, as a fraction of the TTL."""
+"""The delay before a party member whose lease expired retries a failed attempt to register again,
+as a fraction of the lease's TTL.
+"""
 
 
 class Presence:

@@ -1,10 +1,11 @@
 """FIFO job queues with at-least-once delivery.
 
 Jobs and waiting consumers are both ordered by arrival, and the k-th consumer gets the k-th free
-job. Every consumer sees both lists, so consumers that arrive together claim different jobs. One txn
-claims a job if it is still free, and another deletes it if the consumer still holds it. If the
-consumer dies, its lease expires and the job becomes free again, keeping its position and delivery
-count.
+job. Every consumer sees both lists, so consumers that arrive together claim different jobs.
+
+A consumer claims a job with a txn that checks that the job is still free. After processing the job,
+the consumer deletes it with a txn that checks that the claim is still valid. If the consumer dies,
+its lease expires and the job becomes free again, keeping its position and delivery count.
 """
 
 import asyncio

@@ -1,9 +1,11 @@
 """The key layout of locks, queues and other recipes, which all client libraries must follow.
 
-Recipe keys start with a zero byte, so users cannot reach them by accident: `00 "lock" 00 {nightly}
-00 ...`. The name is enclosed in braces as a hash tag, which puts all keys of a recipe in one group.
-A name that already has a tag keeps it: `lock("{user/7}/edit")` is in the same group as the keys of
-`{user/7}`, so one txn can use both.
+Recipe keys start with a zero byte, so users cannot reach them by accident. For example, the keys of
+the lock "nightly" start with `00 "lock" 00 {nightly} 00`, where `00` is a zero byte.
+
+The part in braces is a hash tag: keys with the same tag are stored in the same partition. A name
+that already contains a tag keeps it. For example, `lock("{user/7}/edit")` is in the same partition
+as all other keys with the tag `{user/7}`, so one txn can use both.
 """
 
 from kvorum._errors import InvalidRequest

@@ -6,9 +6,10 @@ queue again. Releasing a lock therefore wakes only one client.
 
 A client gets one of a semaphore's N permits when fewer than N keys are ahead of its own. A waiting
 client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
-N of the watched keys remain, because it cannot get a permit earlier. If it watched 2N - 1 keys, N
-clients have left by then. Keys further ahead are then usually gone too, so one read is nearly
-always enough.
+N of the watched keys remain, because it cannot get a permit earlier.
+
+Watching N keys would also be correct. With 2N - 1, the client waits until N of them are deleted. By
+then, the keys further ahead are usually deleted too, so the client rarely has to wait again.
 """
 
 import asyncio

@@ -13,7 +13,9 @@ from kvorum._operations import as_timeout
 from kvorum._types import Duration
 
 Begin = Callable[[], None]
-"""Starts the timeout. Only the first call has an effect."""
+"""The type of the callback that starts the timer of `wait_timeout`. Only the first call has an
+effect.
+"""
 
 
 @asynccontextmanager

@@ -1,9 +1,12 @@
-"""The coordinator of a two-phase commit, as a state machine. No I/O.
+"""The client's side of a two-phase commit, as a state machine without I/O.
 
-Every group except the primary prepares: it validates the reads, and locks the keys that were read
-or will be written. Then the primary decides, which is the commit point; it validates and writes its
-own part in the same step. Any failure before the decision is sent aborts the transaction. After
-that, only the primary knows the outcome. See `docs/guide/transactions.md`.
+One of the Raft groups in a transaction is chosen as the primary, which records the outcome. First,
+the client asks every other group to prepare. Such a group validates the transaction's reads, and
+locks the keys that were read or will be written.
+
+Then the client asks the primary to commit. The primary validates its reads and applies its writes
+in one step, which is the commit point. Any failure before the client sends that request aborts the
+transaction. After that, only the primary knows the outcome. See `docs/guide/transactions.md`.
 """
 
 import enum

@@ -31,7 +31,7 @@ connection and a snapshot for each group.
 """
 
 PAUSE_SECONDS = 0.002
-"""The delay before retrying in a group where another transaction is finishing."""
+"""The delay before retrying a lock request that conflicted with another transaction's lock."""
 
 
 @asynccontextmanager

@@ -1,4 +1,8 @@
-"""Schedule the next attempt of a transaction after a conflict."""
+"""Schedule the next attempt of a transaction after a conflict.
+
+The first retries wait for a random delay. Before later retries, the client reserves the
+transaction's keys: it waits in line for them, and competing writers then wait for a limited time.
+"""
 
 import asyncio
 from collections.abc import Mapping
@@ -17,24 +21,23 @@ costs extra round trips.
 """
 
 RANDOM_RETRIES_OF_READS = 10
-"""The number of commit retries with a random delay for a transaction that has read keys and cannot
-be rerun. After these retries, the client waits in line to reserve the transaction's keys.
+"""The replacement for `RANDOM_RETRIES` when only the commit is retried, without reading the keys
+again.
 
-The number is high because the values read would probably change during that wait. Such a retry can
-succeed without reserving, because the leader lets rejected requests run between reservations.
+It is higher because the values that were read would probably change while the client waits in line
+for the keys.
 """
 
 MISMATCHES_MAX = 8
-"""The number of failed attempts in which a transaction may write keys other than those that it has
-reserved. After that, the client releases the reserved keys and reserves the new ones.
+"""The number of times that a transaction keeps its key reservation although a failed attempt wrote
+different keys. After that, the client makes a new reservation for the new keys.
 """
 
 OVERRUNS_MAX = 2
-"""The number of too slow attempts after which a transaction stops reserving its keys.
+"""A transaction stops reserving its keys after this many attempts have outlasted their reservation.
 
-Reserved keys make competing writers wait for a limited time. If an attempt takes longer than that,
-those writers have waited for nothing. This happens, for example, if the application blocks itself
-by writing a reserved key outside the transaction.
+Such an attempt delays competing writers for nothing. This happens, for example, if the application
+blocks itself by writing a reserved key outside the transaction.
 """
 
 
@@ -91,6 +94,8 @@ class Retries:
         return not self.budget.is_exhausted
 
     async def _reserve(self, parts: Mapping[int, TransactionPart], elapsed: float) -> bool:
+        # A retry can succeed even while other clients keep reserving the keys, because the leader
+        # admits previously rejected requests between two reservations.
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False

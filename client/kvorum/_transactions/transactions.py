@@ -76,8 +76,7 @@ T = TypeVar("T")
 ATTEMPTS_MAX = 100
 LATE_READS_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
-before reading them. It does not lock them if it has already reserved them, which also makes writers
-wait.
+before reading them.
 """
 PAGE_ITEMS = 1000
 
@@ -557,6 +556,7 @@ class TransactionMethods(KeyValue):
                 may_repeat = attempts < attempts_max
                 t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
                 try:
+                    # A ticket means that the keys are reserved, so writers wait even without locks.
                     if late_reads < LATE_READS_MAX or retries.ticket:
                         async with t:
                             return await function(t)

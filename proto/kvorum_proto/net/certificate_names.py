@@ -1,7 +1,7 @@
-"""The node or user that a certificate names, and its serial number.
+"""Read the node name, user name and serial number from a TLS certificate.
 
-A node's certificate has a DNS name derived from the node's name (:func:`node_host`); no other
-certificate opens a stream between nodes. Any other certificate is a client's. Its user name comes
+A node's certificate has a DNS name derived from the node's name (:func:`node_host`). Connections
+between nodes require such a certificate. Any other certificate is a client's. Its user name comes
 from a subject alternative name (SAN) that matches a :class:`SanPattern`, or from its common name.
 """
 

@@ -40,7 +40,10 @@ from kvorum_proto.backup_pb2 import BackupCount, BackupGroup, BackupHeader, Back
 Parsed = TypeVar("Parsed", bound=Message)
 
 FORMAT = 2
-"""Increment it whenever the format changes. A golden file in the tests guards it."""
+"""The version number of the backup file format. Increment it whenever the format changes.
+
+A golden file in the tests detects accidental changes to the format.
+"""
 
 MAGIC = b"\x93KVORUM\n"
 """The first bytes of every backup file.
@@ -131,7 +134,9 @@ class BackupLease(NamedTuple):
     is_ending: bool
     is_private: bool
     owner: int | None = None
-    """The user's number, or 0 for no user; None in a backup below feature level 5."""
+    """The numeric id of the user who owns the lease, or 0 if no user does. None if the cluster did
+    not record lease owners yet (before feature level 5).
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
-"""Frame streams over gRPC, for networks that allow only HTTP/2, such as service meshes.
+"""Two-way message streams over gRPC, for networks that allow only HTTP/2, such as service meshes.
 
-They behave like the streams of ``stream.py``, which are faster and the default, except that the
-dialling side cannot send a reason when it ends a stream. Each stream has its own connection.
+They are an alternative to the default TCP streams in ``stream.py``, which are faster. Both behave
+the same, except that with gRPC the connecting side cannot send a reason when it ends a stream. Each
+stream has its own connection.
 """
 
 import asyncio
@@ -56,7 +57,9 @@ class GrpcStream:
 
     def __init__(self, channel: grpc.aio.Channel, call: Call, names: Names) -> None:
         self.names = names
-        """The names in the peer's certificate; set only when dialling with ANY_NODE."""
+        """The names in the peer's certificate. Set only if the caller accepted the certificate of
+        any node, instead of requiring a specific server name.
+        """
         self._channel = channel
         self._call = call
 
