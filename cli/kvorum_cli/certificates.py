@@ -122,7 +122,7 @@ class Files:
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class IssuedCertificate:
     """A newly issued certificate and its files."""
 
     certificate: Certificate
@@ -149,7 +149,7 @@ def make_ca(
     days: int = CA_DAYS_DEFAULT,
     force: bool = False,
     now: datetime | None = None,
-) -> Made:
+) -> IssuedCertificate:
     """Create a CA in `directory`, creating the directory if needed. Raise Stop on failure."""
     files = _target_files(directory, CA_NAME, force=force)
     try:
@@ -181,7 +181,7 @@ def make_node(
     days: int = DAYS_DEFAULT,
     force: bool = False,
     now: datetime | None = None,
-) -> Made:
+) -> IssuedCertificate:
     """Issue a node certificate that is valid for `hosts`. Raise Stop on failure.
 
     With `force` and no `hosts`, the hosts of the replaced certificate are reused.
@@ -208,7 +208,7 @@ def make_user(
     days: int = DAYS_DEFAULT,
     force: bool = False,
     now: datetime | None = None,
-) -> Made:
+) -> IssuedCertificate:
     """Issue a user certificate. Raise Stop on failure."""
     fits = 0 < len(name.encode(errors="replace")) <= USER_NAME_BYTES_MAX
     if not fits or not name.isprintable() or name.strip() != name or ":" in name:
@@ -269,7 +269,7 @@ def _make(
     days: int,
     force: bool,
     now: datetime | None,
-) -> Made:
+) -> IssuedCertificate:
     key = ec.generate_private_key(ec.SECP256R1())
     now = now or datetime.now(UTC)
     ca = _authority(files.directory, now)
@@ -485,7 +485,7 @@ def _exists(path: Path) -> Stop:
 
 def _write(
     files: Files, key: ec.EllipticCurvePrivateKey, chain: Sequence[x509.Certificate], *, force: bool
-) -> Made:
+) -> IssuedCertificate:
     """Write the private key file and the certificate file: either both or neither. A symlink at
     either path is replaced, not followed.
     """
@@ -516,7 +516,7 @@ def _write(
     except OSError as error:
         path = error.filename or files.directory
         raise Stop(Exit.REFUSED, f"cannot write {path}: {error.strerror}") from None
-    return Made(Certificate.of(chain[0]), files, replaced)
+    return IssuedCertificate(Certificate.of(chain[0]), files, replaced)
 
 
 def _write_temporary(path: Path, content: bytes, mode: int, undo: ExitStack) -> Path:

@@ -103,8 +103,8 @@ def main() -> None:
     gc.set_threshold(GARBAGE_AFTER_OBJECTS)
     code = run(sys.argv[1:])
     gc.freeze()
-    can_die = sys.platform != "win32" and signal.getsignal(signal.SIGINT) != signal.SIG_IGN
-    if code == Exit.INTERRUPTED and can_die:
+    can_raise_signal = sys.platform != "win32" and signal.getsignal(signal.SIGINT) != signal.SIG_IGN
+    if code == Exit.INTERRUPTED and can_raise_signal:
         # Die from SIGINT instead of exiting, so that an enclosing shell loop stops too.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         os.kill(os.getpid(), signal.SIGINT)
@@ -147,8 +147,8 @@ def usage_line(error: click.UsageError) -> str:
     command = path.removeprefix(PROGRAM).strip()
     if not message[:2].isupper():  # keeps the name of an argument, such as REVISION
         message = message[:1].lower() + message[1:]
-    see = " See" if message.endswith("?") else "; see"
-    return f"{command + ': ' if command else ''}{message}{see} '{path} --help'"
+    help_prefix = " See" if message.endswith("?") else "; see"
+    return f"{command + ': ' if command else ''}{message}{help_prefix} '{path} --help'"
 
 
 def hint_for(error: click.NoSuchOption) -> str:

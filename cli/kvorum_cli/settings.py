@@ -403,15 +403,13 @@ class UserPath(click.Path):
 
 
 class Number(_IntegerType):
-    """A click type for an integer within inclusive bounds. `least` is the minimum, and `most` is
-    the maximum.
-    """
+    """A click type for an integer within inclusive bounds."""
 
     name = "integer"
 
-    def __init__(self, least: int, most: int = INT64_MAX) -> None:
-        self.least = least
-        self.most = most
+    def __init__(self, minimum: int, maximum: int = INT64_MAX) -> None:
+        self.minimum = minimum
+        self.maximum = maximum
 
     def convert(
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
@@ -421,22 +419,22 @@ class Number(_IntegerType):
             number = int(value)
         except ValueError:
             self.fail(f"{value!r} is not an integer", parameter, context)
-        if not self.least <= number <= self.most:
-            small = self.least >= 0 and self.most == INT64_MAX and number < self.least
-            bounds = f"at least {self.least}" if small else f"from {self.least} to {self.most}"
+        if not self.minimum <= number <= self.maximum:
+            small = self.minimum >= 0 and self.maximum == INT64_MAX and number < self.minimum
+            bounds = (
+                f"at least {self.minimum}" if small else f"from {self.minimum} to {self.maximum}"
+            )
             self.fail(f"{number} must be {bounds}", parameter, context)
         return number
 
 
 class Seconds(_FloatType):
-    """A click type for a positive duration in seconds. `most` is the maximum. If `zero` is true, 0
-    is accepted too.
-    """
+    """A click type for a positive duration in seconds. If `zero` is true, 0 is accepted too."""
 
     name = "seconds"
 
-    def __init__(self, most: float = math.inf, *, zero: bool = False) -> None:
-        self.most = most
+    def __init__(self, maximum: float = math.inf, *, zero: bool = False) -> None:
+        self.maximum = maximum
         self.zero = zero
 
     def convert(
@@ -450,8 +448,8 @@ class Seconds(_FloatType):
         if not (0 < seconds < math.inf or (self.zero and seconds == 0)):
             bound = "at least 0" if self.zero else "more than 0"
             self.fail(f"{seconds:g} must be {bound} seconds", parameter, context)
-        if seconds > self.most:
-            self.fail(f"{seconds:g} must be at most {self.most:g} seconds", parameter, context)
+        if seconds > self.maximum:
+            self.fail(f"{seconds:g} must be at most {self.maximum:g} seconds", parameter, context)
         return seconds
 
 
@@ -533,8 +531,10 @@ class CommandGroup(click.Group):
         word = args[0]
         if word in self.commands or word.startswith("-") or context.resilient_parsing:
             return super().resolve_command(context, args)
-        near = difflib.get_close_matches(word, self.commands, n=2, cutoff=0.5)
-        suggestion = f"; did you mean {' or '.join(map(repr, near))}?" if near else ""
+        close_matches = difflib.get_close_matches(word, self.commands, n=2, cutoff=0.5)
+        suggestion = (
+            f"; did you mean {' or '.join(map(repr, close_matches))}?" if close_matches else ""
+        )
         raise click.UsageError(f"unknown command {word!r}{suggestion}", context)
 
 

@@ -148,8 +148,8 @@ def releasing(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Me
             return pending.answer()
         except BaseException as failure:
             if pending is None:
-                give = functools.partial(method, self._original, *args, **kwargs)
-                pending = self._thread.call(give)
+                bound_method = functools.partial(method, self._original, *args, **kwargs)
+                pending = self._thread.call(bound_method)
             if not pending.is_over:
                 try:
                     # must be the first call; see `LoopThread.run`
@@ -250,7 +250,7 @@ class _Block:
         self.dropped: weakref.ref[Any] | None = None
 
 
-_begun = threading.local()
+_entering = threading.local()
 """Thread-local storage for the `with` statement that the thread is about to enter.
 
 The `_Exit` descriptor stores a record of the statement here, and `BlockingContext.__enter__` reads
@@ -297,7 +297,7 @@ class _Exit:
         if twin is None:
             return _exit_without_with
         # A `with` statement looks up `__exit__`, which runs this code, just before `__enter__`.
-        block = _begun.block = _Block(twin)
+        block = _entering.block = _Block(twin)
 
         def dropped(_: object) -> None:
             block.dropped = None
@@ -315,7 +315,7 @@ class BlockingContext(Blocking[C_co]):
     """The blocking wrapper for an async context manager whose `__aenter__` returns `self`."""
 
     def __enter__(self) -> Self:
-        block = getattr(_begun, "block", None)
+        block = getattr(_entering, "block", None)
         if block is None or block.where != id(self):
             block = _Block(self)  # entered without a `with` statement
 

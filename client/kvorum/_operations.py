@@ -109,10 +109,10 @@ def as_int64(value: int, name: str) -> int:
     return value
 
 
-def as_whole(value: int, name: str, most: int = INT64_MAX) -> int:
-    """Return `value` after checking that it is an integer from 0 to `most`."""
-    if as_int64(value, name) < 0 or value > most:
-        raise InvalidRequest(f"{name} is {value}; it must be from 0 to {most}")
+def as_whole(value: int, name: str, maximum: int = INT64_MAX) -> int:
+    """Return `value` after checking that it is an integer from 0 to `maximum`."""
+    if as_int64(value, name) < 0 or value > maximum:
+        raise InvalidRequest(f"{name} is {value}; it must be from 0 to {maximum}")
     return value
 
 

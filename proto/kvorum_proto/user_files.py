@@ -57,12 +57,12 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
     literal = Path(path)
     if not re.match("~(/|$)", str(path)):
         return literal
-    meant = Path(os.path.expanduser(literal))
-    if meant == literal or not os.path.lexists(literal):
-        return meant
+    expanded = Path(os.path.expanduser(literal))
+    if expanded == literal or not os.path.lexists(literal):
+        return expanded
     warn(
         f"{literal} refers to {literal.absolute()}, because a directory named '~' exists; "
-        f"move the data to {meant} to use the home directory"
+        f"move the data to {expanded} to use the home directory"
     )
     return literal
 

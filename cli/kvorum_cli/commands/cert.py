@@ -39,7 +39,7 @@ from kvorum_cli.views.output import (
 from kvorum_proto.net.certificate_names import parse_serial
 
 if TYPE_CHECKING:
-    from kvorum_cli.certificates import Certificate, Made
+    from kvorum_cli.certificates import Certificate, IssuedCertificate
 
 DAYS_MAX = 36_500
 
@@ -105,7 +105,7 @@ def ca(directory: Path, days: int, force: bool) -> None:
 
     made = make_ca(directory, days=days, force=force)
     if settings().json:
-        write_json(_json_made(made))
+        write_json(_json_issued(made))
         return
     option = (
         "" if directory == Path(CERTIFICATES_DEFAULT) else f" --directory {as_typed(directory)}"
@@ -288,7 +288,7 @@ def revoked() -> None:
         write_line(f"{one.serial}  {escape(one.name.encode())}".rstrip())
 
 
-def variables(made: Made) -> dict[str, str]:
+def variables(made: IssuedCertificate) -> dict[str, str]:
     """Return the environment variables that select this certificate, with absolute paths."""
     return {
         "KVORUM_TLS_CA": str(made.files.ca.absolute()),
@@ -303,20 +303,22 @@ def describe_certificate(certificate: Certificate) -> str:
 
     now = datetime.now(UTC)
     kind = {"ca": "CA", "other": "no common name"}.get(certificate.kind, certificate.kind)
-    who = f"{kind} {certificate.name}".strip()
+    description = f"{kind} {certificate.name}".strip()
     if certificate.ends <= now:
-        when = f"expired on {day(certificate.ends)}"
+        validity = f"expired on {day(certificate.ends)}"
     elif certificate.begins > now:
-        when = f"valid from {day(certificate.begins)} to {day(certificate.ends)}"
+        validity = f"valid from {day(certificate.begins)} to {day(certificate.ends)}"
     else:
         days = round((certificate.ends - now) / timedelta(days=1))
-        when = f"valid until {day(certificate.ends)} ({days} {'day' if days == 1 else 'days'})"
+        validity = f"valid until {day(certificate.ends)} ({days} {'day' if days == 1 else 'days'})"
     hosts = f", for {', '.join(certificate.hosts)}" if certificate.hosts else ""
     is_own = certificate.issuer == certificate.name
-    return f"{who}, {when}{hosts}{'' if is_own else f'; signed by {certificate.issuer}'}"
+    return (
+        f"{description}, {validity}{hosts}{'' if is_own else f'; signed by {certificate.issuer}'}"
+    )
 
 
-def _print_issued(made: Made, days: int, password: str = "") -> None:
+def _print_issued(made: IssuedCertificate, days: int, password: str = "") -> None:
     """Print the file paths and a description of a newly issued certificate.
 
     If a PKCS #12 file for browsers was also created, `password` is the password of that file.
@@ -324,7 +326,7 @@ def _print_issued(made: Made, days: int, password: str = "") -> None:
     files = made.files
     if settings().json:
         browser = {"browser": str(files.browser), "browser_password": password} if password else {}
-        write_json({**_json_made(made), **browser})
+        write_json({**_json_issued(made), **browser})
     else:
         write_line(f"{files.certificate}: {describe_certificate(made.certificate)}")
     if password and not settings().json:
@@ -339,7 +341,7 @@ def _print_issued(made: Made, days: int, password: str = "") -> None:
         write_note(f"the certificate expires with {made.files.ca}: create a new CA before then")
 
 
-def _json_made(made: Made) -> dict[str, object]:
+def _json_issued(made: IssuedCertificate) -> dict[str, object]:
     files = made.files
     return {
         **_json_certificate(made.certificate),

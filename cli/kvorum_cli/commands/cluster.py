@@ -92,24 +92,28 @@ async def query_nodes(
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)
 
-    async def ask(endpoint: str) -> NodeStatus | Unavailable:
+    async def query_node(endpoint: str) -> NodeStatus | Unavailable:
         try:
             return await client.status(endpoint, timeout=timeout)
         except Unavailable as error:
             return error
 
-    asked: dict[str, NodeStatus | Unavailable] = {}
+    by_endpoint: dict[str, NodeStatus | Unavailable] = {}
     names: dict[str, str] = {}
     wanted = list(await client.endpoints())
     while wanted:
-        answers = await asyncio.gather(*map(ask, wanted))
-        asked.update(zip(wanted, answers, strict=True))
-        known = {answer.identity for answer in asked.values() if isinstance(answer, NodeStatus)}
+        responses = await asyncio.gather(*map(query_node, wanted))
+        by_endpoint.update(zip(wanted, responses, strict=True))
+        known = {
+            response.identity
+            for response in by_endpoint.values()
+            if isinstance(response, NodeStatus)
+        }
         members = [
             member
-            for answer in answers
-            if isinstance(answer, NodeStatus)
-            for member in answer.members
+            for response in responses
+            if isinstance(response, NodeStatus)
+            for member in response.members
         ] or list(earlier)
         earlier = ()
         names.update({member.address: member.name for member in members})
@@ -117,31 +121,36 @@ async def query_nodes(
             dict.fromkeys(
                 member.address
                 for member in members
-                if member.address not in asked
+                if member.address not in by_endpoint
                 and member.identity not in known
                 and not member.expected
             )
         )
-    return _views(asked, names)
+    return _views(by_endpoint, names)
 
 
-def _views(asked: dict[str, NodeStatus | Unavailable], names: dict[str, str]) -> list[NodeView]:
+def _views(
+    by_endpoint: dict[str, NodeStatus | Unavailable], names: dict[str, str]
+) -> list[NodeView]:
     """Return the status of each queried node as a `NodeView`, sorted by node name.
 
-    `asked` maps each queried address to its status or error, and `names` maps it to a node name.
+    `by_endpoint` maps each queried address to its status or error, and `names` maps it to a node
+    name.
     """
     views: dict[int | str, NodeView] = {}
-    statuses = [answer for answer in asked.values() if isinstance(answer, NodeStatus)]
+    statuses = [response for response in by_endpoint.values() if isinstance(response, NodeStatus)]
     cluster_id = next((status.cluster_id for status in statuses if status.cluster_id), b"")
-    for endpoint, answer in asked.items():
-        if isinstance(answer, NodeStatus) and answer.cluster_id not in (b"", cluster_id):
+    for endpoint, response in by_endpoint.items():
+        if isinstance(response, NodeStatus) and response.cluster_id not in (b"", cluster_id):
             # Nodes of the old cluster may still be running after a recovery.
-            problem = f"belongs to another cluster, {answer.cluster_id.hex()}"
-            views[endpoint] = NodeView(answer.name, endpoint, None, problem)
-        elif isinstance(answer, NodeStatus):
-            views.setdefault(answer.identity, NodeView(answer.name, endpoint, answer, "", statuses))
+            problem = f"belongs to another cluster, {response.cluster_id.hex()}"
+            views[endpoint] = NodeView(response.name, endpoint, None, problem)
+        elif isinstance(response, NodeStatus):
+            views.setdefault(
+                response.identity, NodeView(response.name, endpoint, response, "", statuses)
+            )
         else:
-            views[endpoint] = NodeView(names.get(endpoint, ""), endpoint, None, _reason(answer))
+            views[endpoint] = NodeView(names.get(endpoint, ""), endpoint, None, _reason(response))
     return sorted(views.values(), key=lambda view: (view.name == "", view.name, view.address))
 
 
@@ -178,8 +187,8 @@ def _show(chosen: Settings, views: list[NodeView]) -> None:
 def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
     statuses = [view.status for view in views if view.status is not None]
     # A node that has just started may not know the partitions yet.
-    informed = [status for status in statuses if status.partitions] or statuses
-    parts: list[RenderableType] = [headline(informed[0])] if informed else []
+    with_partitions = [status for status in statuses if status.partitions] or statuses
+    parts: list[RenderableType] = [headline(with_partitions[0])] if with_partitions else []
     parts.append(node_table(views))
     if statuses:
         parts += ["", group_table(target, statuses)]

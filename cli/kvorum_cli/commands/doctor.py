@@ -101,12 +101,12 @@ def own_certificate_problems(path: Path, now: float) -> list[Problem]:
     ends = certificate.ends.timestamp()
     if not is_renewal_due(certificate.begins.timestamp(), ends, now):
         return []
-    when = f"expires in {describe_remaining(ends - now)}" if ends > now else "has expired"
+    expiry = f"expires in {describe_remaining(ends - now)}" if ends > now else "has expired"
     remedy = f"'kvorum cert client {as_typed(certificate.name)} --force' makes a new one"
     return [
         Problem(
             "warning" if ends > now else "critical",
-            f"your certificate {path} {when}",
+            f"your certificate {path} {expiry}",
             remedy if certificate.name else f"get a new one from {certificate.issuer}",
         )
     ]

@@ -84,8 +84,8 @@ def _tls_for(cluster: LocalCluster) -> TLS | Literal[False]:
     if not own:
         return False
     ca, certificate, key = tls_paths(chosen).values()
-    is_for_it = os.path.realpath(os.path.expanduser(ca)) == os.path.realpath(own.ca)
-    if chosen.tls_certificate or chosen.tls_key or (certificate and is_for_it):
+    is_same_ca = os.path.realpath(os.path.expanduser(ca)) == os.path.realpath(own.ca)
+    if chosen.tls_certificate or chosen.tls_key or (certificate and is_same_ca):
         return dataclasses.replace(own, certificate=certificate, key=key)
     return own
 

@@ -141,18 +141,20 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
         _delete_one(key)
         return
     if prefix is not None:
-        gone = call(lambda client: client.delete_range(prefix=os.fsencode(prefix)))
+        deletion = call(lambda client: client.delete_range(prefix=os.fsencode(prefix)))
     else:
         assert key is not None, "either a key or a prefix"
         assert range_end is not None, "one key was handled above"
         start, end = os.fsencode(key), os.fsencode(range_end)
-        gone = call(lambda client: client.delete_range(start, end))
+        deletion = call(lambda client: client.delete_range(start, end))
     if settings().json:
-        write_json({"deleted": gone.deleted, "revision": gone.revision})
+        write_json({"deleted": deletion.deleted, "revision": deletion.revision})
     else:
-        keys = key_count(gone.deleted)
+        keys = key_count(deletion.deleted)
         # A range across partitions has no revision, because each partition has its own.
-        write_line(f"deleted {keys}" + (f", revision {gone.revision}" if gone.revision else ""))
+        write_line(
+            f"deleted {keys}" + (f", revision {deletion.revision}" if deletion.revision else "")
+        )
 
 
 def _delete_one(key: str) -> None:
@@ -404,26 +406,26 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
     return None if value is None else os.fsencode(value)
 
 
-def read_file(path: str, most: int = VALUE_BYTES_MAX) -> bytes:
-    """Return the contents of the file at `path`, or of standard input if `path` is ``-``. `most` is
-    the size limit in bytes; raise Stop if the input is larger.
+def read_file(path: str, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
+    """Return the contents of the file at `path`, or of standard input if `path` is ``-``.
+    `bytes_max` is the size limit in bytes; raise Stop if the input is larger.
     """
     if path == STANDARD_INPUT:
         if sys.stdin.isatty():
             write_note("reading from the terminal; end with Ctrl-D")
         try:
-            content = sys.stdin.buffer.read(most + 1)
+            content = sys.stdin.buffer.read(bytes_max + 1)
         except UnsupportedOperation:
             raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable") from None
     else:
         try:
             with expand_home(path, write_note).open("rb") as file:
-                content = file.read(most + 1)
+                content = file.read(bytes_max + 1)
         except OSError as error:
             raise Stop(Exit.USAGE, f"cannot read {path}: {error.strerror}") from None
-    if len(content) > most:
+    if len(content) > bytes_max:
         name = "standard input" if path == STANDARD_INPUT else path
-        raise Stop(Exit.REFUSED, f"{name} is too large: the limit is {most >> 20} MiB")
+        raise Stop(Exit.REFUSED, f"{name} is too large: the limit is {bytes_max >> 20} MiB")
     return content
 
 

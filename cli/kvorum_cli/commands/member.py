@@ -347,17 +347,21 @@ async def _find(client: AsyncClient, name: str, *, expected: bool = False) -> Me
     present = {one.name: one for one in membership.members}
     if name in present:
         return present[name]
-    coming = {one.name: one for one in membership.expected}
-    if expected and name in coming:
-        return Member(0, name, coming[name].address)
-    if name in coming:
+    expected_members = {one.name: one for one in membership.expected}
+    if expected and name in expected_members:
+        return Member(0, name, expected_members[name].address)
+    if name in expected_members:
         raise Stop(
             Exit.REFUSED,
             f"node {name} was added to the cluster but has not joined yet; start it, or remove it",
         )
     names = sorted(present)
-    near = difflib.get_close_matches(name, names, n=2, cutoff=0.5)
-    hint = f"did you mean {' or '.join(map(repr, near))}?" if near else f"members: {_list(names)}"
+    close_matches = difflib.get_close_matches(name, names, n=2, cutoff=0.5)
+    hint = (
+        f"did you mean {' or '.join(map(repr, close_matches))}?"
+        if close_matches
+        else f"members: {_list(names)}"
+    )
     raise Stop(Exit.REFUSED, f"no member is named {name!r}; {hint}")
 
 
@@ -473,7 +477,7 @@ async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> No
     line = ProgressLine()
     loop = asyncio.get_running_loop()
     deadline = loop.time() + settings().timeout_seconds
-    while missing := await _led_elsewhere(client, name, groups):
+    while missing := await _groups_with_other_leader(client, name, groups):
         if loop.time() > deadline:
             raise Stop(
                 Exit.UNAVAILABLE,
@@ -487,16 +491,16 @@ async def _await_leader(client: AsyncClient, name: str, groups: list[int]) -> No
     line.end(f"{name} leads {_named_groups(groups)}")
 
 
-async def _led_elsewhere(client: AsyncClient, name: str, groups: list[int]) -> list[int]:
+async def _groups_with_other_leader(client: AsyncClient, name: str, groups: list[int]) -> list[int]:
     status = await client.cluster_status(timeout=STATUS_SECONDS_MAX)
-    led = {
+    led_groups = {
         group.group
         for node in status.nodes
         if node.name == name
         for group in node.groups
         if group.role == "leader"
     }
-    return [group for group in groups if group not in led]
+    return [group for group in groups if group not in led_groups]
 
 
 class ProgressLine:

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from kvorum_cli.commands.progress import Show
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.local.cluster import LocalCluster, Wanted, require_server
+from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
 
@@ -88,7 +88,7 @@ def restore_here(
     """Restore a local cluster for ``kvorum up``. Raise Stop on failure."""
     require_server()
     header = _header(options.file)
-    manifest = Wanted(
+    manifest = ClusterOptions(
         nodes=nodes,
         base_port=base_port,
         partitions=options.partitions or header.partitions,

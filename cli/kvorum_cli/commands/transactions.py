@@ -121,12 +121,12 @@ def resolve(transaction: str) -> None:
     from an UnknownOutcome error.
     """
 
-    async def ask(client: AsyncClient) -> tuple[str, str, TransactionInfo | None]:
+    async def query(client: AsyncClient) -> tuple[str, str, TransactionInfo | None]:
         info = chosen(await client.transactions(), transaction)
         name = transaction if info is None else info.id
         return name, await client.transaction_outcome(name), info
 
-    name, outcome, info = call(ask, transaction)
+    name, outcome, info = call(query, transaction)
     if settings().json:
         write_json({"id": name, "outcome": outcome, "remaining": info.remaining if info else 0.0})
         return

@@ -246,8 +246,8 @@ def _unescape(number: int, text: str) -> str:
 
 
 def _suggestion(word: str, candidates: Iterable[str]) -> str:
-    near = difflib.get_close_matches(word[:20], list(candidates), n=1, cutoff=0.5)
-    return f"; did you mean {near[0]!r}?" if near else ""
+    close_matches = difflib.get_close_matches(word[:20], list(candidates), n=1, cutoff=0.5)
+    return f"; did you mean {close_matches[0]!r}?" if close_matches else ""
 
 
 # --- Statements ---

@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.local.cluster import LocalCluster, LocalNode, Wanted, lock_directory
+from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, LocalNode, lock_directory
 from kvorum_cli.local.supervisor import run_detached, run_in_foreground
 from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, settings
 from kvorum_cli.views.output import write_json, write_line, write_note
@@ -94,7 +94,7 @@ def up(
     """
     if settings().endpoints is not None:
         raise click.UsageError("'kvorum up' starts its own cluster: omit --endpoints")
-    wanted = Wanted(
+    wanted = ClusterOptions(
         nodes=nodes,
         base_port=base_port,
         partitions=partitions,

@@ -305,7 +305,7 @@ def list_roles() -> None:
                     {
                         "name": one.name,
                         "capabilities": list(one.capabilities),
-                        "grants": [_json_grant(right) for right in one.grants],
+                        "grants": [_json_grant(permission) for permission in one.grants],
                     }
                     for one in found.roles
                 ],
@@ -314,29 +314,37 @@ def list_roles() -> None:
         return
     table = table_of("ROLE", "MAY", "KEYS", "USERS")
     for one in found.roles:
-        users = " ".join(who.name for who in found.users if one.name in who.roles) or "-"
-        rows = [(_access_of(right), keys_of(right)) for right in one.grants]
+        users = (
+            " ".join(account.name for account in found.users if one.name in account.roles) or "-"
+        )
+        rows = [(_access_of(permission), keys_of(permission)) for permission in one.grants]
         rows += [(capability, "-") for capability in one.capabilities]
-        for number, (may, keys) in enumerate(rows or [("nothing", "-")]):
-            table.add_row(*((one.name, may, keys, users) if number == 0 else ("", may, keys, "")))
+        for number, (access_text, keys) in enumerate(rows or [("nothing", "-")]):
+            table.add_row(
+                *(
+                    (one.name, access_text, keys, users)
+                    if number == 0
+                    else ("", access_text, keys, "")
+                )
+            )
     print_renderables(console(settings().color), table)
     _warn_if_disabled(enabled=found.enabled)
 
 
-def _json_grant(right: Grant) -> dict[str, object]:
+def _json_grant(permission: Grant) -> dict[str, object]:
     return {
-        **json_field("key", right.key),
-        **json_field("range_end", right.range_end),
-        "read": right.read,
-        "write": right.write,
+        **json_field("key", permission.key),
+        **json_field("range_end", permission.range_end),
+        "read": permission.read,
+        "write": permission.write,
     }
 
 
-def _access_of(right: Grant) -> str:
-    return " ".join(["read"] * right.read + ["write"] * right.write)
+def _access_of(permission: Grant) -> str:
+    return " ".join(["read"] * permission.read + ["write"] * permission.write)
 
 
-def keys_of(right: Grant) -> str:
+def keys_of(permission: Grant) -> str:
     """Describe the key or key range that a permission covers, for display.
 
     >>> from kvorum import Grant
@@ -345,12 +353,12 @@ def keys_of(right: Grant) -> str:
     >>> keys_of(Grant(b"\\x01", b"\\x00")), keys_of(Grant(b"a", b"\\x00"))
     ('all', 'a and all after it')
     """
-    key, end = escape(right.key), right.range_end
+    key, end = escape(permission.key), permission.range_end
     if not end:
         return key
     if end == TO_THE_END:
-        return "all" if right.key == FIRST_KEY else f"{key} and all after it"
-    if end[:-1] == right.key[:-1] and end[-1] == right.key[-1] + 1:
+        return "all" if permission.key == FIRST_KEY else f"{key} and all after it"
+    if end[:-1] == permission.key[:-1] and end[-1] == permission.key[-1] + 1:
         return f"{key}..."
     return f"{key} to {escape(end)}"
 
@@ -397,7 +405,7 @@ async def _check_enable(client: AsyncClient, admin: str | None) -> None:
         _check_admin_role(accounts, admin)
     if accounts.enabled:
         return
-    name = await _proved_name(client)
+    name = await _authenticated_name(client)
     if not name:
         raise Stop(
             Exit.REFUSED,
@@ -462,7 +470,7 @@ def _check_admin_role(accounts: Accounts, admin: str) -> None:
         )
 
 
-async def _proved_name(client: AsyncClient) -> str:
+async def _authenticated_name(client: AsyncClient) -> str:
     """Return the user name that the client's credentials authenticate, or "" if there is none.
 
     This also works while auth is disabled.
@@ -566,7 +574,7 @@ def whoami() -> None:
         "auth_enabled": identity.auth_enabled,
         "roles": list(identity.roles),
         "capabilities": list(identity.capabilities),
-        "grants": [_json_grant(right) for right in identity.grants],
+        "grants": [_json_grant(permission) for permission in identity.grants],
     }
     _show(_identity_lines(identity), answer)
 
@@ -577,7 +585,10 @@ def _identity_lines(identity: Identity) -> list[str]:
         f"user: {name}",
         f"roles: {_listed(identity.roles)}",
         f"capabilities: {_listed(identity.capabilities)}",
-        *(f"keys: {_access_of(right)} {keys_of(right)}" for right in identity.grants),
+        *(
+            f"keys: {_access_of(permission)} {keys_of(permission)}"
+            for permission in identity.grants
+        ),
         *(() if identity.auth_enabled else ("auth is disabled: every client may do everything",)),
     ]
 

@@ -30,7 +30,7 @@ from kvorum_cli.views.output import escape, json_field, json_item, write_line
 STANDARD_OUTPUT = 1
 
 
-class Place(Number):
+class StartPosition(Number):
     """A click type for the revision from which ``kvorum watch`` starts.
 
     The value is a revision, or a JSON object with one revision per partition.
@@ -51,13 +51,13 @@ class Place(Number):
             places = json.loads(value)
         except (ValueError, RecursionError) as error:
             self.fail(f"{value!r} is not JSON: {error}", parameter, context)
-        if not places or not all(map(_is_place, places, places.values())):
+        if not places or not all(map(_is_valid_position, places, places.values())):
             message = f"{value!r} must map each partition number to a revision"
             self.fail(message, parameter, context)
         return places
 
 
-def _is_place(group: str, revision: object) -> bool:
+def _is_valid_position(group: str, revision: object) -> bool:
     return group.isdecimal() and type(revision) is int and 1 <= revision <= INT64_MAX
 
 
@@ -75,7 +75,7 @@ def _is_place(group: str, revision: object) -> bool:
 @click.option(
     "--from",
     "first",
-    type=Place(),
+    type=StartPosition(),
     metavar="REVISION",
     help="Start at this revision, or at a JSON object with one revision per partition. [now]",
 )

@@ -98,15 +98,15 @@ class ClusterEndpoints:
 
     @asynccontextmanager
     async def after(
-        self, client: AsyncClient, taking: AbstractAsyncContextManager[T]
+        self, client: AsyncClient, acquisition: AbstractAsyncContextManager[T]
     ) -> AsyncIterator[T]:
-        """Enter the context manager `taking`, which acquires a lock, leadership or queue job, and
-        yield its result.
+        """Enter the context manager `acquisition`, which acquires a lock, leadership or queue job,
+        and yield its result.
 
         Acquiring can take a long time, during which the cluster's members may change. Their
         addresses are therefore read from `client` again before the yield.
         """
-        async with self.following(client), taking as held:
+        async with self.following(client), acquisition as held:
             await self.refresh(client)
             yield held
 

@@ -95,7 +95,7 @@ class EventCommand:
         if self._process is None:
             self._end_by(number)
         else:
-            self._pass_on(number)
+            self._forward_signal(number)
 
     def _end_by(self, number: int) -> None:
         """Stop intercepting termination signals, and send the signal `number` to this process.
@@ -105,7 +105,7 @@ class EventCommand:
         self._stack.close()
         signal.raise_signal(number)
 
-    def _pass_on(self, number: int) -> None:
+    def _forward_signal(self, number: int) -> None:
         if not self._received:
             asyncio.get_running_loop().call_later(GRACE_SECONDS, self._send, signal.SIGKILL)
         self._received.append(number)
@@ -118,12 +118,12 @@ class EventCommand:
         """Send signal `number` to the child process and each of its descendants."""
         # Do not signal the process group, because this process belongs to it too. Suspend the
         # processes first, so that none can fork a child that misses the signal.
-        family: set[int] = set()
-        while found := self._processes() - family:
+        descendants: set[int] = set()
+        while found := self._processes() - descendants:
             _send_to(found, signal.SIGSTOP)
-            family |= found
-        _send_to(family, number)
-        _send_to(family, signal.SIGCONT)
+            descendants |= found
+        _send_to(descendants, number)
+        _send_to(descendants, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
         """Return the PIDs of the processes that still run for the current watch event: the user's

@@ -29,7 +29,7 @@ from kvorum_cli.guarded.terminal import Terminal
 from kvorum_cli.signals import available_signals, handling_signals
 from kvorum_cli.views.output import as_typed, write_note
 
-PASSED_ON = available_signals(
+FORWARDED_SIGNALS = available_signals(
     "SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT", "SIGTSTP", "SIGUSR1", "SIGUSR2", "SIGWINCH"
 )
 """Signals that are forwarded to the command."""
@@ -102,7 +102,7 @@ H = TypeVar("H", bound=Held)
 
 
 async def run_while_held(
-    taking: AbstractAsyncContextManager[H],
+    acquisition: AbstractAsyncContextManager[H],
     command: Sequence[str],
     *,
     name: str,
@@ -112,7 +112,8 @@ async def run_while_held(
     must_succeed: bool = False,
 ) -> int:
     """Run `command` while holding a lock, an election's leadership or a queue job. Return the
-    command's exit code. `taking` is the context manager that acquires and releases the resource.
+    command's exit code. `acquisition` is the context manager that acquires and releases the
+    resource.
 
     `name` describes the resource in messages, and `ttl` is its lease duration. `variables` returns
     additional environment variables. `stdin` replaces the inherited standard input.
@@ -133,7 +134,7 @@ async def run_while_held(
     # On termination, leave the wait queue so that later waiters are not blocked.
     with handling_signals([signal.SIGTERM, signal.SIGHUP], give_up):
         try:
-            async with HeldCommand(command, name, ttl, stdin) as running, taking as held:
+            async with HeldCommand(command, name, ttl, stdin) as running, acquisition as held:
                 code = await running.run(held, variables(held))
                 if code and must_succeed:
                     raise Stop(
@@ -204,17 +205,17 @@ class HeldCommand:
         """Run the command and return its exit code. `held` is the lock, election leadership or
         queue job that the command needs. Raise Stop if it is lost before the command exits.
         """
-        with handling_signals(PASSED_ON, lambda number: watchdog.send(self._group, number)):
+        with handling_signals(FORWARDED_SIGNALS, lambda number: watchdog.send(self._group, number)):
             self._allow(held.remaining)
             self._terminal.lend_if_interactive(self._group)
             with suppress(BrokenPipeError), self._variables:  # the launcher may have been killed
                 self._variables.write(json.dumps(dict(variables)).encode())
-            losing = asyncio.create_task(self._until_lost(held))
+            loss_task = asyncio.create_task(self._until_lost(held))
             try:
-                await asyncio.wait((self._ended, losing), return_when=asyncio.FIRST_COMPLETED)
-                is_lost = losing.done() and losing.result()
+                await asyncio.wait((self._ended, loss_task), return_when=asyncio.FIRST_COMPLETED)
+                is_lost = loss_task.done() and loss_task.result()
             finally:
-                losing.cancel()
+                loss_task.cancel()
                 await self._end()
             if not is_lost:
                 if not self._was_killed_overdue():

@@ -27,7 +27,7 @@ def wait(pipe: int) -> dict[str, str] | None:
     return json.loads(text) if text else None
 
 
-def become(path: str, command: list[str]) -> None:
+def exec_command(path: str, command: list[str]) -> None:
     """Replace this process with the executable at `path`. `command` is the full argument list.
     Raise OSError if the executable cannot be run.
     """
@@ -46,7 +46,7 @@ if __name__ == "__main__":
     if variables is not None:
         os.environ.update(variables)
         try:
-            become(sys.argv[2], sys.argv[3:])
+            exec_command(sys.argv[2], sys.argv[3:])
         except OSError as failure:
             sys.stderr.write(f"kvorum: cannot run {sys.argv[2]}: {failure.strerror}\n")
             sys.exit(CANNOT_RUN)

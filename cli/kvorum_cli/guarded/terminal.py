@@ -64,15 +64,15 @@ class Terminal:
 
         Do nothing if this process is not in the foreground itself.
         """
-        return self._give(os.getpgrp(), group)
+        return self._set_foreground(os.getpgrp(), group)
 
     def take_back(self, group: int) -> bool:
         """Transfer control of the terminal from the process group `group` to this process's group.
         Return True, or False if that group was not in the foreground.
         """
-        return self._give(group, os.getpgrp())
+        return self._set_foreground(group, os.getpgrp())
 
-    def _give(self, owner: int, group: int) -> bool:
+    def _set_foreground(self, owner: int, group: int) -> bool:
         if self._file is None or not self.has(owner):
             return False
         with _unstoppable(), suppress(OSError):  # the terminal may have just been closed

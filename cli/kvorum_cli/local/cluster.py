@@ -136,7 +136,7 @@ class Manifest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class ClusterOptions:
     """The options given to ``kvorum up``.
 
     An option that is None takes the existing cluster's value, or else the default.
@@ -227,7 +227,7 @@ class LocalCluster:
         return "" if self.directory == Path(DATA_DEFAULT) else f" --data {as_typed(self.directory)}"
 
     @classmethod
-    def prepare(cls, directory: Path, wanted: Wanted) -> LocalCluster:
+    def prepare(cls, directory: Path, wanted: ClusterOptions) -> LocalCluster:
         """Return the new or existing local cluster in `directory`, without starting it.
 
         Raise Stop if the options are invalid or conflict with the contents of `directory`.
@@ -261,12 +261,12 @@ class LocalCluster:
             )
         return cls(directory, manifest)
 
-    def _require_stopped(self, how: str) -> None:
+    def _require_stopped(self, action: str) -> None:
         if self.running():
             raise Stop(
                 Exit.REFUSED,
                 f"cannot turn TLS on or off while the cluster in {self.directory} is running: stop "
-                f"it with 'kvorum down{self.data_option}', then start it {how} TLS",
+                f"it with 'kvorum down{self.data_option}', then start it {action} TLS",
             )
 
     @property
@@ -361,14 +361,14 @@ class LocalCluster:
                 forget_lost_nodes(self.directory / survivor.name)
         return left_out
 
-    def _move_aside(self, node: LocalNode, why: str) -> None:
+    def _move_aside(self, node: LocalNode, reason: str) -> None:
         """Remove `node` from the local cluster's node list, and keep its data in a renamed
-        directory. `why` is a label for the new directory name, which has the form
+        directory. `reason` is a label for the new directory name, which has the form
         ``NODE.LABEL-NUMBER``.
         """
         data = self.directory / node.name
         number = 1
-        while (aside := self.directory / f"{node.name}.{why}-{number}").exists():
+        while (aside := self.directory / f"{node.name}.{reason}-{number}").exists():
             number += 1
         if data.exists():
             data.rename(aside)

@@ -65,13 +65,13 @@ def certify(cluster: Path, nodes: Iterable[str]) -> None:
     if ca is None:
         ca = make_ca(directory, force=True).certificate
     for name in nodes:
-        if not _is_good(Files(directory, name), ca):
+        if not _is_usable(Files(directory, name), ca):
             make_node(directory, name, force=True)
-    if not _is_good(user, ca):
+    if not _is_usable(user, ca):
         make_user(directory, user.stem, force=True)
 
 
-def _is_good(files: Files, ca: Certificate) -> bool:
+def _is_usable(files: Files, ca: Certificate) -> bool:
     found = _read(files)
     return found is not None and found.issuer == ca.name
 

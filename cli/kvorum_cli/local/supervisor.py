@@ -187,15 +187,15 @@ def _incomplete(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
     running = ", ".join(node.name for node in cluster.running())
     dead = _dead(cluster, views)
     if dead:
-        why = _last_log_line(cluster, dead[0])
+        reason = _last_log_line(cluster, dead[0])
     else:
         states = ", ".join(f"{view.name} is {view.state}" for view in views)
-        why = (
+        reason = (
             f"the cluster is not ready after {START_SECONDS_MAX:g} s: {states}; "
             f"the logs are {cluster.directory}/*.log"
         )
     what = f"{running} still run" if running else "the cluster was stopped"
-    return Stop(Exit.UNAVAILABLE, f"{what}: {why}")
+    return Stop(Exit.UNAVAILABLE, f"{what}: {reason}")
 
 
 async def run_in_foreground(
@@ -221,8 +221,8 @@ async def run_in_foreground(
     if killed:
         write_note(f"{', '.join(killed)} did not stop in time and had to be killed")
     if not settings.json:
-        again = f"'kvorum up{cluster.data_option}' restarts it"
-        write_line(f"stopped; the data stays in {cluster.directory}, {again}")
+        restart_hint = f"'kvorum up{cluster.data_option}' restarts it"
+        write_line(f"stopped; the data stays in {cluster.directory}, {restart_hint}")
 
 
 @contextmanager
@@ -316,8 +316,8 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     """
     statuses = [view.status for view in views if isinstance(view.status, NodeStatus)]
     place = f"data {cluster.directory}"
-    if informed := [status for status in statuses if status.partitions]:
-        first = headline(informed[0], place)
+    if with_partitions := [status for status in statuses if status.partitions]:
+        first = headline(with_partitions[0], place)
     else:
         first = f"kvorum {__version__} · {len(views)} nodes · {place}"
     parts: list[RenderableType] = [Text(first, style="bold"), node_table(views)]
@@ -326,8 +326,8 @@ def cluster_parts(cluster: LocalCluster, views: Sequence[NodeView]) -> list[Rend
     dead = [view for view in views if view.state == DOWN]
     parts += [Text(_last_log_line(cluster, view)) for view in dead]
     if dead:
-        again = f"{program()} up --detach{cluster.data_option}"
-        parts.append(Text(f"to restart the stopped nodes, run '{again}' in a second shell"))
+        restart_hint = f"{program()} up --detach{cluster.data_option}"
+        parts.append(Text(f"to restart the stopped nodes, run '{restart_hint}' in a second shell"))
     if any(view.state == RUNNING for view in views):
         parts.append(Text(NO_PERMISSIONS_HINT))
     if serves(views):
@@ -348,11 +348,11 @@ def program() -> str:
     """Return the program name to show in suggested shell commands. This is "kvorum", or the
     script's path if PATH does not lead to the running script.
     """
-    called = Path(sys.argv[0])
+    invoked_path = Path(sys.argv[0])
     found = shutil.which("kvorum")
-    if called.name != "kvorum" or (found and Path(found).resolve() == called.resolve()):
+    if invoked_path.name != "kvorum" or (found and Path(found).resolve() == invoked_path.resolve()):
         return "kvorum"
-    return as_typed(called)
+    return as_typed(invoked_path)
 
 
 def try_line(endpoints: str) -> str:

@@ -134,8 +134,8 @@ class Move:
     """
 
     group: int
-    comes: tuple[str, ...]
-    goes: tuple[str, ...]
+    added: tuple[str, ...]
+    removed: tuple[str, ...]
     caught_up: float | None
     waiting: str
 
@@ -143,7 +143,7 @@ class Move:
 def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
     """Return the membership changes in progress, as reported by the group leaders."""
     names = names_of(statuses)
-    lasting = {
+    permanent_learners = {
         member.identity for status in statuses for member in status.members if member.learner
     }
     found = []
@@ -151,7 +151,9 @@ def moves(statuses: Sequence[NodeStatus]) -> list[Move]:
         if group.role != "leader":
             continue
         newcomers = [
-            one for one in group.replicas if one.role == "learner" and one.identity not in lasting
+            one
+            for one in group.replicas
+            if one.role == "learner" and one.identity not in permanent_learners
         ]
         leaving = [one for one in group.replicas if one.role == "outgoing"]
         if newcomers or leaving or group.waiting:
@@ -175,8 +177,8 @@ def move_table(target: Console, found: Sequence[Move]) -> Table:
     rows = [
         (
             str(move.group),
-            " ".join(move.comes) or "-",
-            " ".join(move.goes) or "-",
+            " ".join(move.added) or "-",
+            " ".join(move.removed) or "-",
             "-" if move.caught_up is None else bar(move.caught_up),
             move.waiting or "-",
         )

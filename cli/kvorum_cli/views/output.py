@@ -137,9 +137,9 @@ def write_stderr(text: str) -> None:
 
 def discard(stream: TextIO) -> None:
     """Redirect `stream` to the null device, so that the flush at exit cannot fail."""
-    nothing = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nothing, stream.fileno())
-    os.close(nothing)
+    devnull_fd = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull_fd, stream.fileno())
+    os.close(devnull_fd)
 
 
 def write_value(value: bytes, *, raw: bool) -> None:

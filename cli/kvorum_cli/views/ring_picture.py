@@ -29,7 +29,7 @@ LABELLED_MAX = 128
 FIRST_HUE, HUE_STEP = 212, 137.5
 """Hues advance by the golden angle, so that each differs clearly from the earlier ones."""
 NODE_COLOURS = ("hsl({hue:.0f},62%,44%)", "hsl({hue:.0f},66%,64%)")
-PAPER, INK, PALE, RULE = (
+BACKGROUND, FOREGROUND, MUTED, RULE = (
     ("#ffffff", "#12161c"),
     ("#1f2430", "#e6e9ee"),
     ("#667080", "#98a2b0"),
@@ -65,8 +65,9 @@ def _style(nodes: int, paper: int) -> str:
     for the dark theme.
     """
     rules = [
-        f".paper{{fill:{PAPER[paper]}}}.none{{fill:{RULE[paper]}}}",
-        f"text{{fill:{INK[paper]}}}.pale{{fill:{PALE[paper]}}}.on{{fill:{PAPER[paper]}}}",
+        f".paper{{fill:{BACKGROUND[paper]}}}.none{{fill:{RULE[paper]}}}",
+        f"text{{fill:{FOREGROUND[paper]}}}.pale{{fill:{MUTED[paper]}}}"
+        f".on{{fill:{BACKGROUND[paper]}}}",
     ]
     for number in range(nodes):
         hue = (FIRST_HUE + number * HUE_STEP) % 360
@@ -81,7 +82,7 @@ def _ring(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
     count = len(view.partitions)
     for number, part in enumerate(view.partitions):
         begin, end = (math.tau * place / count for place in (number, number + 1))
-        yield f"<g><title>{escape(_in_words(part))}</title>"
+        yield f"<g><title>{escape(_describe_partition(part))}</title>"
         yield _arc(classes.get(part.leader, "none"), begin, end, RADIUS, BAND)
         followers = [name for name in part.replicas if name != part.leader]
         for place, name in enumerate(followers):
@@ -101,7 +102,7 @@ def _ring(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
     yield text(CENTRE, CENTRE + 46, below, size=13, anchor="middle", kind="pale")
 
 
-def _in_words(part: PartitionView) -> str:
+def _describe_partition(part: PartitionView) -> str:
     return (
         f"partition {part.group}: leader {part.leader or 'none'}, "
         f"replicas {' '.join(part.replicas)}"
@@ -142,7 +143,7 @@ def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
     yield text(left, 56, "Replicas by node", size=20, weight=700)
     legend = "outer ring: leaders; inner rings: other replicas"
     yield text(left, 78, legend, size=11, kind="pale")
-    most = max((node.replicas for node in view.nodes), default=0) or 1
+    replicas_max = max((node.replicas for node in view.nodes), default=0) or 1
     for number, node in enumerate(view.nodes):
         y = NODES_TOP + number * NODE_STEP
         kind = classes[node.name]
@@ -152,7 +153,7 @@ def _nodes(view: RingView, classes: Mapping[str, str]) -> Iterator[str]:
             yield text(left + 22, y + 16, node.zone, size=11, kind="pale")
         bar = left + 92
         for count, opacity in ((node.replicas, 0.35), (node.leaders, 1.0)):
-            width = BAR_WIDTH * count / most
+            width = BAR_WIDTH * count / replicas_max
             yield (
                 f'<rect class="{kind}" opacity="{opacity}" x="{bar}" y="{y - 12}" '
                 f'width="{width:.1f}" height="14" rx="3"/>'
@@ -172,8 +173,8 @@ def text(
     kind: str = "",
 ) -> str:
     """Return an SVG text element."""
-    looks = f' class="{kind}"' if kind else ""
+    class_attr = f' class="{kind}"' if kind else ""
     return (
-        f'<text x="{x:.1f}" y="{y:.1f}"{looks} font-size="{size:.3g}" text-anchor="{anchor}" '
+        f'<text x="{x:.1f}" y="{y:.1f}"{class_attr} font-size="{size:.3g}" text-anchor="{anchor}" '
         f'font-weight="{weight}">{escape(words)}</text>'
     )

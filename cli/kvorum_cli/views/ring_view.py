@@ -104,5 +104,5 @@ def _spread(counts: Sequence[int]) -> str:
     >>> _spread([3, 4, 3]), _spread([2, 2])
     ('3 to 4', '2')
     """
-    least, most = min(counts, default=0), max(counts, default=0)
-    return str(least) if least == most else f"{least} to {most}"
+    minimum, maximum = min(counts, default=0), max(counts, default=0)
+    return str(minimum) if minimum == maximum else f"{minimum} to {maximum}"

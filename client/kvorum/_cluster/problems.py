@@ -83,9 +83,9 @@ def groups_without_quorum(cluster: ClusterStatus) -> set[int]:
 
 def _of_members(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     reasons = dict(cluster.unreachable)
-    answering = {node.identity for node in cluster.nodes}
+    responsive = {node.identity for node in cluster.nodes}
     for member in members_of(cluster).values():
-        if member.identity not in answering and not member.leaving:
+        if member.identity not in responsive and not member.leaving:
             reason = reasons.pop(member.address, f"{member.address} gives no status")
             replace = f", or 'kvorum member replace {member.name}' if it is lost"
             yield Problem(
@@ -116,16 +116,16 @@ def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, bool]]:
     group.
     """
     members = members_of(cluster)
-    answering = {node.identity for node in cluster.nodes}
+    responsive = {node.identity for node in cluster.nodes}
     for group, replicas in _replicas(cluster.nodes).items():
         newest = max(replicas, key=lambda replica: (replica.term, replica.log_last))
         voters = [one.identity for one in newest.replicas if one.role != "learner"]
         names = {one: members[one].name if one in members else f"{one:016x}" for one in voters}
-        alive = tuple(sorted(names[one] for one in voters if one in answering))
+        alive = tuple(sorted(names[one] for one in voters if one in responsive))
         needed = max(newest.write_quorum, newest.election_quorum)
         state = Voters(tuple(sorted(names.values())), alive, needed)
-        is_led = any(one.role == "leader" and one.term == newest.term for one in replicas)
-        yield group, state, is_led
+        has_leader = any(one.role == "leader" and one.term == newest.term for one in replicas)
+        yield group, state, has_leader
 
 
 def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
@@ -136,9 +136,9 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)
-    for group, state, is_led in _voters(cluster):
+    for group, state, has_leader in _voters(cluster):
         # An isolated leader may still report that role.
-        if not is_led or len(state.alive) < state.needed:
+        if not has_leader or len(state.alive) < state.needed:
             leaderless[state].append(group)
         elif len(state.alive) == state.needed < len(state.names):
             fragile[state].append(group)
@@ -211,13 +211,13 @@ def _of_node(node: NodeStatus, nodes: Sequence[NodeStatus]) -> Iterator[Problem]
 
 def _of_connections(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:
     names = {node.identity: node.name for node in nodes}
-    cut = {
+    disconnected = {
         tuple(sorted((node.name, names[member.identity])))
         for node in nodes
         for member in node.members
         if member.identity in names and not member.connected
     }
-    for one, other in sorted(cut):
+    for one, other in sorted(disconnected):
         yield Problem(
             "warning",
             f"{one} and {other} both respond, but have no connection to each other",

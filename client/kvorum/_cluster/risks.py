@@ -18,7 +18,7 @@ SYNC_PART_MAX = 0.1
 
 Slow fsyncs can cause leader changes.
 """
-CLOCKS_APART_SECONDS_MAX = 5.0
+CLOCK_SKEW_SECONDS_MAX = 5.0
 BACKUP_DAYS_MAX = 7
 SHARED_BACKUPS_LEVEL = 5
 """The cluster feature level (see ``kvorum cluster level``) from which every node knows when the
@@ -98,7 +98,7 @@ def _of_node(node: NodeStatus) -> Iterator[Problem]:
 
 
 def _of_certificates(node: NodeStatus, now: float) -> Iterator[Problem]:
-    for whose, begins, ends, remedy in (
+    for subject, begins, ends, remedy in (
         (
             f"the certificate of {node.name}",
             node.certificate_begins,
@@ -117,9 +117,11 @@ def _of_certificates(node: NodeStatus, now: float) -> Iterator[Problem]:
         if not ends or not is_renewal_due(begins, ends, now):
             continue
         if ends > now:
-            yield Problem("warning", f"{whose} expires in {describe_remaining(ends - now)}", remedy)
+            yield Problem(
+                "warning", f"{subject} expires in {describe_remaining(ends - now)}", remedy
+            )
         else:
-            text = f"{whose} has expired: clients and peers that verify it cannot connect"
+            text = f"{subject} has expired: clients and peers that verify it cannot connect"
             yield Problem("critical", text, remedy)
 
 
@@ -184,11 +186,11 @@ def _of_clocks(nodes: list[NodeStatus]) -> Iterator[Problem]:
         return
     first = min(nodes, key=lambda node: node.wall_time)
     last = max(nodes, key=lambda node: node.wall_time)
-    apart = last.wall_time - first.wall_time
-    if apart > CLOCKS_APART_SECONDS_MAX:
+    skew_seconds = last.wall_time - first.wall_time
+    if skew_seconds > CLOCK_SKEW_SECONDS_MAX:
         yield Problem(
             "warning",
-            f"the clocks of {first.name} and {last.name} are {apart:,.0f} s apart",
+            f"the clocks of {first.name} and {last.name} are {skew_seconds:,.0f} s apart",
             "synchronize them with chrony or ntpd; logs, backups and certificates depend on them",
         )
 

@@ -157,9 +157,9 @@ async def node_status(
     Raise `Unavailable` if the node does not respond, `Unauthenticated` if the credentials are
     missing or invalid, and `PermissionDenied` if the user lacks the permission.
     """
-    question = wire.StatusRequest(activity=activity).SerializeToString()
+    payload = wire.StatusRequest(activity=activity).SerializeToString()
     try:
-        response = await request(dial, endpoint, "Cluster/Status", question, timeout)
+        response = await request(dial, endpoint, "Cluster/Status", payload, timeout)
     except StreamBroken as broken:
         raise failure_of(broken, f"the node at {endpoint} gave no status: {broken}") from None
     return _node(endpoint, wire.StatusResponse.FromString(response))
@@ -275,9 +275,9 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
 
     Do nothing if the leader is unreachable. The caller then tries the next leader.
     """
-    question = wire.CompareRequest().SerializeToString()
+    payload = wire.CompareRequest().SerializeToString()
     try:
-        await request(dial, endpoint, "Cluster/CompareStates", question, timeout)
+        await request(dial, endpoint, "Cluster/CompareStates", payload, timeout)
     except StreamBroken as broken:
         error = failure_of(broken, "")
         if not isinstance(error, Unavailable):
@@ -336,9 +336,9 @@ async def transfer_leadership(
                 f"no reachable node leads group {group}; try again when one is elected"
             )
         await asyncio.sleep(LEADER_POLL_SECONDS)
-    question = wire.TransferRequest(group=group, target=target).SerializeToString()
+    payload = wire.TransferRequest(group=group, target=target).SerializeToString()
     try:
-        await request(dial, leader, "Cluster/TransferLeadership", question, timeout)
+        await request(dial, leader, "Cluster/TransferLeadership", payload, timeout)
     except StreamBroken as broken:
         raise failure_of(
             broken,

@@ -211,10 +211,10 @@ class Directory:
 
     def describe(self) -> str:
         """Describe all endpoints in one line, grouping those in the same state."""
-        alike: dict[str, list[str]] = {}
+        by_condition: dict[str, list[str]] = {}
         for link in self._links.values():
-            alike.setdefault(link.condition(), []).append(link.address)
-        clauses = [f"{', '.join(addresses)} {what}" for what, addresses in alike.items()]
+            by_condition.setdefault(link.condition(), []).append(link.address)
+        clauses = [f"{', '.join(addresses)} {what}" for what, addresses in by_condition.items()]
         return "; ".join([*clauses, *self.names.describe()])
 
     def find_target(self, route: Route, hint: str, now: float) -> Link | None:

@@ -212,5 +212,5 @@ def requeue(calls: list[Request]) -> None:
     routes: dict[Route, list[Request]] = {}
     for call in calls:
         routes.setdefault(call.route, []).append(call)
-    for route, its_calls in routes.items():
-        route.requeue(its_calls)
+    for route, route_calls in routes.items():
+        route.requeue(route_calls)

@@ -248,7 +248,7 @@ class WatchRegistry:
         """Yield the pending watch requests, such as creations and cancellations, as pairs of a
         connection and the bytes to send on it. One pair can contain several requests.
         """
-        self._place(now)
+        self._assign_feeds(now)
         for stream in self._streams.values():
             link = stream.link
             while link.state is LinkState.READY and not link.congested:
@@ -263,11 +263,13 @@ class WatchRegistry:
         """Check the handshake that a node sent on a new watch connection. Return None to accept the
         connection, or the reason why it must be closed.
         """
-        ours = self._dispatcher.cluster_id
+        expected_cluster_id = self._dispatcher.cluster_id
         if not hello.cluster_id:
             return "is not part of a complete cluster yet"
-        if hello.cluster_id != ours:
-            link.become_foreign(f"belongs to cluster {hello.cluster_id.hex()}, not {ours.hex()}")
+        if hello.cluster_id != expected_cluster_id:
+            link.become_foreign(
+                f"belongs to cluster {hello.cluster_id.hex()}, not {expected_cluster_id.hex()}"
+            )
             if all(one.link.state is LinkState.FOREIGN for one in self._streams.values()):
                 self.abandon(WrongCluster(f"check the endpoints: {link.describe()}"))
             return link.reason
@@ -395,7 +397,7 @@ class WatchRegistry:
             stream.release(feed)
             self._wait(feed)
 
-    def _place(self, now: float) -> None:
+    def _assign_feeds(self, now: float) -> None:
         """Choose a node for each watch subscription that does not have one yet. If the chosen node
         is not connected, request a connection to it.
         """

@@ -79,7 +79,7 @@ class LoopCall(Generic[T]):
         started or the call was cancelled.
         """
         if self._task is None and not self._is_abandoned:
-            self._context.run(_present.set, self)
+            self._context.run(_current_call.set, self)
             self._task = self._start(self._work, self._end)
 
     def _start(self, work: Work[Any], ended: Callable[[asyncio.Task[Any]], None]) -> Any:
@@ -161,17 +161,19 @@ class LoopCall(Generic[T]):
         return self._task.result()
 
 
-_present: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar("the call of a thread")
+_current_call: contextvars.ContextVar[LoopCall[Any]] = contextvars.ContextVar(
+    "the call of a thread"
+)
 
 
 def is_for_thread() -> bool:
     """Return whether the current coroutine was started by a method of the blocking `Client`."""
-    return _present.get(None) is not None
+    return _current_call.get(None) is not None
 
 
 def waiting_thread() -> threading.Thread | None:
     """Return the thread whose `Client` call started the current coroutine, if there is one."""
-    call = _present.get(None)
+    call = _current_call.get(None)
     return None if call is None else call.thread
 
 
@@ -179,7 +181,7 @@ def current_owner() -> threading.Thread | asyncio.Task[Any]:
     """Return the thread or task that called the current SDK method. It owns any lock that the
     method acquires.
     """
-    call = _present.get(None)
+    call = _current_call.get(None)
     if call is not None:
         return call.thread
     task = asyncio.current_task()
@@ -212,7 +214,7 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
                 outcome.set_result(result)
             present.loop.post(report)
 
-        present = _present.get()
+        present = _current_call.get()
         present.delegate(call_back)
         result = (await ended).result()
         return await result if inspect.isawaitable(result) else result

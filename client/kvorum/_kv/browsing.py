@@ -109,11 +109,11 @@ class BrowsingMethods(KeyValue):
             deleted, written = await kv.history("shade", limit=2)
             assert deleted.kind == "delete" and written.value == b"red"
         """
-        name, most = as_key(key), as_whole(limit, "limit") or None
+        name, versions_max = as_key(key), as_whole(limit, "limit") or None
         for _ in range(HISTORY_ATTEMPTS - 1):
             with suppress(Compacted):
-                return await self._history(name, most, timeout)
-        return await self._history(name, most, timeout)
+                return await self._history(name, versions_max, timeout)
+        return await self._history(name, versions_max, timeout)
 
     async def _history(
         self, key: bytes, limit: int | None, timeout: Duration | None

@@ -86,12 +86,12 @@ class Watch:
         self._wanted = wanted
         self._from_revision = from_revision
         self._timeout = timeout
-        self._beginning: asyncio.Future[dict[int, int]] | None = None
+        self._start_task: asyncio.Future[dict[int, int]] | None = None
         """The task that determines the revision at which this watch starts in each Raft group. It
         keeps running if the caller is cancelled, so that cancellation cannot change those
         revisions.
         """
-        self._begins: dict[int, int] = {}
+        self._start_revisions: dict[int, int] = {}
         """Maps each Raft group to the revision at which this watch started in that group."""
         self.checks_silence = False
         """Whether this watch, while it receives no events, checks that its node keeps up with the
@@ -141,18 +141,18 @@ class Watch:
         watch's events, and `pump` sends and receives its messages.
         """
         if self._reader is None:
-            if self._beginning is None or self._beginning.cancelled():
-                self._beginning = asyncio.ensure_future(self._find_begins())
-                self._beginning.add_done_callback(ignore_error)
-            beginning = self._beginning
-            await asyncio.wait((beginning,))
-            self._beginning = None
-            begins = beginning.result()
+            if self._start_task is None or self._start_task.cancelled():
+                self._start_task = asyncio.ensure_future(self._find_start_revisions())
+                self._start_task.add_done_callback(ignore_error)
+            start_task = self._start_task
+            await asyncio.wait((start_task,))
+            self._start_task = None
+            start_revisions = start_task.result()
             pump = self._pump = self._connections.watch_pump()
             if self._reader is None:
-                self._begins = begins
+                self._start_revisions = start_revisions
                 self._reader = self._caller.begin_watch(
-                    [self._create(group, revision) for group, revision in begins.items()],
+                    [self._create(group, revision) for group, revision in start_revisions.items()],
                     pump.loop.time(),
                 )
                 pump.flush_soon()
@@ -171,7 +171,7 @@ class Watch:
         key, range_end = self._wanted.key, self._wanted.range_end
         return await self._caller.revisions(tuple(self.places), key, range_end, timeout)
 
-    async def _find_begins(self) -> dict[int, int]:
+    async def _find_start_revisions(self) -> dict[int, int]:
         table = await self._caller.table("watch", self._timeout)
         wanted, given = self._wanted, self._from_revision
         groups: tuple[int, ...] = (table.group_of(wanted.key),)
@@ -182,17 +182,19 @@ class Watch:
                 groups, wanted.key, wanted.range_end, self._timeout
             )
             return {group: revision + 1 for group, revision in revisions.items()}
-        begins = dict.fromkeys(groups, given) if isinstance(given, int) else _as_places(given)
-        if set(begins) != set(groups):
+        start_revisions = (
+            dict.fromkeys(groups, given) if isinstance(given, int) else _as_places(given)
+        )
+        if set(start_revisions) != set(groups):
             raise InvalidRequest(
-                f"from_revision has revisions for groups {set(begins)}, but the watch covers "
-                f"groups {set(groups)}; give exactly one revision for each group that the watch "
-                "covers"
+                f"from_revision has revisions for groups {set(start_revisions)}, but the watch "
+                f"covers groups {set(groups)}; give exactly one revision for each group that "
+                "the watch covers"
             )
-        if min(begins.values()) < 1:
+        if min(start_revisions.values()) < 1:
             raise InvalidRequest(f"from_revision is {given}; the first revision is 1")
-        as_int64(max(begins.values()), "from_revision")
-        return begins
+        as_int64(max(start_revisions.values()), "from_revision")
+        return start_revisions
 
     def _create(self, group: int, revision: int) -> WatchCreate:
         create = WatchCreate()
@@ -355,21 +357,21 @@ class Watch:
                     break
             assert config == {b"config/size": b"3", b"config/color": b"red"}
         """
-        return _scan.Paged(self._present())
+        return _scan.Paged(self._initial_events())
 
-    async def _present(self) -> AsyncIterator[Iterable[Event]]:
+    async def _initial_events(self) -> AsyncIterator[Iterable[Event]]:
         await self._begin()
-        async for page in self._items_before(self._begins):
+        async for page in self._items_before(self._start_revisions):
             yield [put_of(item) for item in page]
 
-    def _items_before(self, begins: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
+    def _items_before(self, start_revisions: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
         """Iterate over the watched range's contents just before the watch starts, page by page.
 
-        `begins` maps each group to its start revision.
+        `start_revisions` maps each group to its start revision.
         """
 
         async def read_page(group: int, page: Query) -> ScanResult:
-            revision = begins[group] - 1
+            revision = start_revisions[group] - 1
             if revision <= NOTHING_WRITTEN:
                 return ScanResult(revision, (), 0)
             page.range.revision = revision
@@ -379,7 +381,7 @@ class Watch:
         query = Query()
         query.range.key, query.range.range_end = self._wanted.key, self._wanted.range_end
         query.range.limit = PAGE_ITEMS_MAX
-        return _scan.items(read_page, tuple(begins), query, 0).pages
+        return _scan.items(read_page, tuple(start_revisions), query, 0).pages
 
     # --- Position ---
 

@@ -76,7 +76,7 @@ def _ungrouped(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-def interrupt_behind(error: BaseException) -> BaseException | None:
+def underlying_interrupt(error: BaseException) -> BaseException | None:
     """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when `error` was
     raised, or None.
 

@@ -13,7 +13,7 @@ from kvorum._recipes.barrier import Barrier, DoubleBarrier
 from kvorum._recipes.client import RecipeClient
 from kvorum._recipes.counter import Counter, CounterMode
 from kvorum._recipes.election import BlockingLeadership, Election, Leadership
-from kvorum._recipes.leader_job import interrupt_behind, run_while_leading
+from kvorum._recipes.leader_job import run_while_leading, underlying_interrupt
 from kvorum._recipes.lock import Lock
 from kvorum._recipes.optimistic import ATTEMPTS_MAX, Change, Optimistic
 from kvorum._recipes.party import Party
@@ -529,7 +529,7 @@ def blocking_run_as_leader(
             return function(BlockingLeadership(leadership, self._thread))
         except Exception as error:
             # If the cleanup after Ctrl-C or `sys.exit` fails, the job must not start again.
-            if (interrupt := interrupt_behind(error)) is not None:
+            if (interrupt := underlying_interrupt(error)) is not None:
                 raise interrupt from None
             raise
 

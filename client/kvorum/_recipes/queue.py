@@ -154,7 +154,7 @@ class Job:
     def __repr__(self) -> str:
         return f"<Job of {self._name}>"
 
-    def _present(self) -> Taken:
+    def _require_taken(self) -> Taken:
         if self._taken is None:
             raise InvalidRequest(
                 "this Job was used before or after its 'async with' block; use it only inside "
@@ -165,31 +165,31 @@ class Job:
     @property
     def id(self) -> int:
         """The id that `Queue.put` returned."""
-        return int(self._present().job, 16)
+        return int(self._require_taken().job, 16)
 
     @property
     def token(self) -> int:
         """The fencing token, which is greater than that of every earlier delivery of the job."""
-        return self._present().token
+        return self._require_taken().token
 
     @property
     def value(self) -> bytes:
         """The value that was passed to `Queue.put`."""
-        return self._present().value
+        return self._require_taken().value
 
     @property
     def deliveries(self) -> int:
         """The number of times that this job was delivered, including this time; 1 unless an earlier
         consumer failed.
         """
-        return self._present().deliveries
+        return self._require_taken().deliveries
 
     @property
     def remaining(self) -> float:
         """The seconds left on this consumer's lease on the job. No other consumer can get the job
         during this time, even if the client fails to renew the lease.
         """
-        return self._present().contender.remaining
+        return self._require_taken().contender.remaining
 
     @property
     def lost(self) -> asyncio.Event:
@@ -218,7 +218,7 @@ class Job:
         traceback: TracebackType | None,
     ) -> None:
         failure = self._guard.exit(error)
-        taken, self._taken = self._present(), None
+        taken, self._taken = self._require_taken(), None
         self._reentry.leave()
         try:
             if error is None and failure is None and not await self._queue._finish(taken):

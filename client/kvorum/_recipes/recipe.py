@@ -23,10 +23,10 @@ def recipe_prefix(kind: str, name: Bytes, namespace: bytes = b"") -> RecipeKey:
     (b'\\x00lock\\x00{nightly}\\x00', b'\\x00lock\\x00{user/7}/edit\\x00')
     """
     encoded = as_bytes(name, "name")
-    most = NAME_BYTES_MAX - len(namespace)
-    if not 0 < len(encoded) <= most:
+    bytes_max = NAME_BYTES_MAX - len(namespace)
+    if not 0 < len(encoded) <= bytes_max:
         raise InvalidRequest(
-            f"the name of a {kind} has {len(encoded)} bytes; it must have 1 to {most}"
+            f"the name of a {kind} has {len(encoded)} bytes; it must have 1 to {bytes_max}"
         )
     if b"\x00" in encoded or encoded.startswith(b"}"):
         raise InvalidRequest(

@@ -131,14 +131,14 @@ class WaitQueue:
         """
         # After this number of deletions, fewer keys of `ahead` remain than there are permits.
         count = len(ahead) - self._capacity + 1
-        gone = asyncio.ensure_future(
+        departure = asyncio.ensure_future(
             until_deleted(self._client, ahead[-1], ahead[0], revision, count=count)
         )
         try:
-            await asyncio.wait((gone, contender.ended), return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait((departure, contender.ended), return_when=asyncio.FIRST_COMPLETED)
         finally:
-            gone.cancel()
-            (error,) = await asyncio.gather(gone, return_exceptions=True)
+            departure.cancel()
+            (error,) = await asyncio.gather(departure, return_exceptions=True)
         if isinstance(error, KvorumError):
             raise error
 

@@ -104,7 +104,7 @@ class Phase(enum.Enum):
     The cluster deletes old commit records. To a client that was suspended for a long time, a
     committed transaction could otherwise appear aborted.
     """
-    OVER = enum.auto()
+    FINISHED = enum.auto()
 
 
 class Coordinator:
@@ -143,7 +143,7 @@ class Coordinator:
                 return {primary: self._abort()}
             case Phase.CONFIRM:
                 return {primary: Submission(recover=Recover(transaction=identity))}
-            case Phase.OVER:
+            case Phase.FINISHED:
                 return {}
 
     def answered(self, responses: Answers) -> None:
@@ -157,7 +157,7 @@ class Coordinator:
                 self._decided(responses[self._identity.primary])
             case Phase.SETTLE | Phase.CONFIRM:
                 self._settled(responses[self._identity.primary])
-            case Phase.OVER:
+            case Phase.FINISHED:
                 raise AssertionError("nothing was sent")
 
     def last_message(self) -> Submission | None:
@@ -169,7 +169,7 @@ class Coordinator:
         """
         # The primary forwards the abort to the groups that may hold locks. If the abort is lost,
         # those groups query the primary after the transaction has expired.
-        return self._abort() if self._locked and self.phase is not Phase.OVER else None
+        return self._abort() if self._locked and self.phase is not Phase.FINISHED else None
 
     def _abort(self) -> Submission:
         participants = sorted(self._locked)
@@ -200,10 +200,10 @@ class Coordinator:
             return
         if isinstance(response, KvorumError):
             if isinstance(response, (Conflict, Locked, TransactionAborted)):
-                self.phase = Phase.OVER  # the primary aborted it and notifies the other groups
+                self.phase = Phase.FINISHED  # the primary aborted it and notifies the other groups
             raise response
         assert response == COMMITTED, "a commit decision is either rejected or applied"
-        self.phase = Phase.OVER
+        self.phase = Phase.FINISHED
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
         """Handle the cluster's report of this transaction's outcome, which the client requested
@@ -216,13 +216,13 @@ class Coordinator:
         if isinstance(response, KvorumError):
             raise self.late() from response
         if response == COMMITTED:
-            self.phase = Phase.OVER
+            self.phase = Phase.FINISHED
         elif self.phase is Phase.SETTLE:
             # The primary group knows of no commit, but its record of a commit may have expired,
             # for example while this machine was suspended. The second query checks for that.
             self.phase = Phase.CONFIRM
         elif response == ABORTED:
-            self.phase = Phase.OVER
+            self.phase = Phase.FINISHED
             raise TransactionAborted(
                 "the transaction was aborted because its commit request was lost or arrived too "
                 "late; nothing was written, so it is safe to retry"
@@ -247,7 +247,7 @@ class Coordinator:
 # --- Listing transactions ---
 
 
-def described(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
+def transaction_info_of(part: wire.TransactionInfo, group: int, log_time: int) -> TransactionInfo:
     """Convert a transaction's protobuf status `part`, as reported by the Raft group `group`, to the
     public `TransactionInfo` class.
 

@@ -219,10 +219,10 @@ class Parts:
                 scanned.reach(key)
                 if item is not None:
                     scanned.counts[table.group_of(key)] += 1
-                mine = written_item(key, own[key], item) if key in own else item
-                if mine is not None:
+                effective_item = written_item(key, own[key], item) if key in own else item
+                if effective_item is not None:
                     left -= 1
-                    yield mine
+                    yield effective_item
                     if left == 0:
                         return
 

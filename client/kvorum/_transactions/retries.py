@@ -99,7 +99,7 @@ class Retries:
         random_retries = RANDOM_RETRIES if self._may_reserve else RANDOM_RETRIES_OF_READS
         if not parts or self._failures <= random_retries or self._overruns >= OVERRUNS_MAX:
             return False
-        if not self._keeps_place(parts):
+        if not self._can_reuse_reservation(parts):
             # Places that were taken at different times could form a cycle, so all are given up.
             self.close()
             self._reservation, self._mismatches = Reservation(self._caller, parts), 0
@@ -107,7 +107,7 @@ class Retries:
         self._hold_seconds = hold_seconds_for(2 * elapsed)
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
-    def _keeps_place(self, parts: Mapping[int, TransactionPart]) -> bool:
+    def _can_reuse_reservation(self, parts: Mapping[int, TransactionPart]) -> bool:
         """Return whether the next retry of this transaction can reuse its current key reservation,
         which makes competing transactions wait. If not, the caller must make a new reservation.
 

@@ -47,10 +47,10 @@ from kvorum._operations import (
 )
 from kvorum._transactions.coordinator import (
     Coordinator,
-    described,
     identity_of,
     joined,
     primary_of,
+    transaction_info_of,
 )
 from kvorum._transactions.early_locks import early_locks
 from kvorum._transactions.parts import Parts, Scanned, Write, written_item
@@ -74,7 +74,7 @@ from kvorum_proto.wire.transaction_ids import text_of
 T = TypeVar("T")
 
 ATTEMPTS_MAX = 100
-LATE_READS_MAX = 3
+READ_FAILURES_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
 before reading them.
 """
@@ -549,7 +549,7 @@ class TransactionMethods(KeyValue):
         """
         if attempts_max < 1:
             raise InvalidRequest(f"attempts_max is {attempts_max}; it must be at least 1")
-        caller, attempts, late_reads, last_error = self._caller, 1, 0, None
+        caller, attempts, read_failures, last_error = self._caller, 1, 0, None
         attempted: dict[int, TransactionPart] = {}
         with closing(Retries(caller, caller.seconds(timeout))) as retries:
             while True:
@@ -557,7 +557,7 @@ class TransactionMethods(KeyValue):
                 t = Transaction(caller, protocol, math.inf, retries=retries, is_repeated=may_repeat)
                 try:
                     # A ticket means that the keys are reserved, so writers wait even without locks.
-                    if late_reads < LATE_READS_MAX or retries.ticket:
+                    if read_failures < READ_FAILURES_MAX or retries.ticket:
                         async with t:
                             return await function(t)
                     async with early_locks(caller, attempted, t._timeout) as release, t:
@@ -567,7 +567,7 @@ class TransactionMethods(KeyValue):
                         return result
                 except (Conflict, Locked, TransactionAborted) as error:
                     last_error, attempted = error, t._attempted
-                    late_reads = late_reads + 1 if attempted and not t._parts.writes else 0
+                    read_failures = read_failures + 1 if attempted and not t._parts.writes else 0
                     if not may_repeat or not await retries.wait(attempted, error):
                         raise
                     attempts += 1
@@ -637,7 +637,7 @@ class TransactionMethods(KeyValue):
             for part in parts:
                 name = text_of(part.transaction)
                 log_time = await self._caller.log_time(part.transaction.primary, timeout)
-                info = described(part, group, log_time)
+                info = transaction_info_of(part, group, log_time)
                 found[name] = joined(found[name], info) if name in found else info
         return tuple(sorted(found.values(), key=lambda info: -info.age))
 

@@ -186,18 +186,18 @@ class _ServerObject(ssl.SSLObject):
     Without the delay, the event loop would close the connection before sending the alert.
     """
 
-    _refusal: ssl.SSLCertVerificationError | None = None
+    _verification_error: ssl.SSLCertVerificationError | None = None
 
     def do_handshake(self) -> None:
         """Continue the TLS handshake. If the peer's certificate is invalid, raise the error only on
         the next call, so that the TLS alert is sent to the peer first.
         """
-        if self._refusal is not None:
-            raise self._refusal
+        if self._verification_error is not None:
+            raise self._verification_error
         try:
             super().do_handshake()
         except ssl.SSLCertVerificationError as error:
-            self._refusal = error
+            self._verification_error = error
             raise ssl.SSLWantReadError from None
 
 

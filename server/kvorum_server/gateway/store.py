@@ -112,7 +112,7 @@ class Streams:
                 previous=request.previous,
                 timeout=_page_timeout(context),
             )
-            starts = await watch._find_begins()
+            starts = await watch._find_start_revisions()
         with hold(len(starts)):
             if request.present:
                 await context.write(b"")

@@ -10,7 +10,7 @@ import pytest
 
 from kvorum import AsyncClient, Conflict
 from kvorum._transactions.early_locks import early_locks, unvalidated_part
-from kvorum._transactions.transactions import LATE_READS_MAX, Transaction
+from kvorum._transactions.transactions import READ_FAILURES_MAX, Transaction
 from kvorum_proto.command_pb2 import KeyRead, RangeRead, TransactionPart
 from tests.simulator.clients.process import Process
 from tests.simulator.scenarios.process_cluster import run_processes
@@ -57,7 +57,7 @@ def test_read_only_transaction_under_constant_writes_commits() -> None:
             )
 
     run_processes(program, nodes=3, partitions=3, replicas=3)
-    assert LATE_READS_MAX < attempts <= LATE_READS_MAX + 3
+    assert READ_FAILURES_MAX < attempts <= READ_FAILURES_MAX + 3
 
 
 def test_writing_transaction_is_not_blocked_by_its_early_locks() -> None:
@@ -70,7 +70,7 @@ def test_writing_transaction_is_not_blocked_by_its_early_locks() -> None:
                 attempts += 1
                 for key in KEYS:
                     await transaction.get(key)
-                if attempts <= LATE_READS_MAX:
+                if attempts <= READ_FAILURES_MAX:
                     await kv.put_many(dict.fromkeys(KEYS, str(attempts)))
                 else:
                     transaction.put(KEYS[0], "mine")
@@ -78,7 +78,7 @@ def test_writing_transaction_is_not_blocked_by_its_early_locks() -> None:
             before = process.loop.time()
             await kv.run_transaction(read_and_write)
             assert process.loop.time() - before < 0.3
-            assert attempts == LATE_READS_MAX + 1
+            assert attempts == READ_FAILURES_MAX + 1
             item = await kv.get(KEYS[0])
             assert item is not None
             assert item.value == b"mine"

@@ -7,7 +7,7 @@ import pytest
 from kvorum import ExpectedMember, GroupMembers, Member, Membership
 from kvorum_cli.commands.grow import _check_alive, remaining_to_rebalance
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.local.cluster import LocalCluster, Wanted
+from kvorum_cli.local.cluster import ClusterOptions, LocalCluster
 from kvorum_cli.main import run
 from tests.kit.cluster import UNREACHABLE
 
@@ -44,7 +44,7 @@ def test_stopped_node_is_ignored_for_balance() -> None:
 def test_invalid_grow_request_is_rejected(
     nodes: str, code: int, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    LocalCluster(tmp_path, Wanted().manifest()).record()
+    LocalCluster(tmp_path, ClusterOptions().manifest()).record()
     assert run(["grow", nodes, "--data", str(tmp_path)]) == code
     assert message in capsys.readouterr().err
     assert run(["--endpoints", UNREACHABLE, "grow", "5"]) == 2
@@ -52,7 +52,7 @@ def test_invalid_grow_request_is_rejected(
 
 
 def test_grow_fails_when_new_node_exits(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest().grown(2))
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=1).manifest().grown(2))
     cluster.log_of("n2").write_text("cannot listen\n")
     with pytest.raises(Stop, match=r"n2 exited; the last line of .*n2\.log: cannot listen") as stop:
         _check_alive(cluster, cluster.manifest.nodes[1:])

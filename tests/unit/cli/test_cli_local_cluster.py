@@ -18,10 +18,10 @@ from kvorum_cli.local import supervisor
 from kvorum_cli.local.cluster import (
     LOG_LINE_LENGTH_MAX,
     MANIFEST,
+    ClusterOptions,
     LocalCluster,
     LocalNode,
     Manifest,
-    Wanted,
     command_lines,
     load_manifest,
     lock_directory,
@@ -60,41 +60,41 @@ def failure_of(action: object) -> tuple[int, str]:
 
 
 def test_new_cluster_has_three_nodes_on_default_ports(tmp_path: Path) -> None:
-    cluster = LocalCluster.prepare(tmp_path / "new", Wanted())
+    cluster = LocalCluster.prepare(tmp_path / "new", ClusterOptions())
     assert cluster.manifest.endpoints == "127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402"
     assert cluster.manifest.initial_cluster.startswith("n1=127.0.0.1:7400,n2=")
     assert not (tmp_path / "new").exists(), "nothing is written until a node starts"
 
 
 def test_default_replicas_are_capped_by_node_count() -> None:
-    assert Wanted(nodes=1).manifest().replicas == 1
-    assert Wanted(nodes=5).manifest().replicas == 3
+    assert ClusterOptions(nodes=1).manifest().replicas == 1
+    assert ClusterOptions(nodes=5).manifest().replicas == 3
 
 
 def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
     write_manifest(tmp_path, nodes=5)
-    assert len(LocalCluster.prepare(tmp_path, Wanted()).manifest.nodes) == 5
-    assert len(LocalCluster.prepare(tmp_path, Wanted(nodes=5)).manifest.nodes) == 5
+    assert len(LocalCluster.prepare(tmp_path, ClusterOptions()).manifest.nodes) == 5
+    assert len(LocalCluster.prepare(tmp_path, ClusterOptions(nodes=5)).manifest.nodes) == 5
 
 
 @pytest.mark.parametrize(
     ("wanted", "message"),
     [
-        (Wanted(nodes=3), "--nodes 5, not 3: omit --nodes"),
+        (ClusterOptions(nodes=3), "--nodes 5, not 3: omit --nodes"),
         (
-            Wanted(nodes=7),
+            ClusterOptions(nodes=7),
             "has 5 nodes and --nodes cannot add more: start it without --nodes, then run "
             "'kvorum grow 7'",
         ),
-        (Wanted(base_port=7500), "--base-port 7400, not 7500"),
-        (Wanted(partitions=4), "--partitions 1, not 4"),
-        (Wanted(replicas=5), "--replicas 3, not 5"),
-        (Wanted(consensus="paxos"), "--consensus raft, not paxos"),
-        (Wanted(write_quorum=2), "--write-quorum 0, not 2"),
+        (ClusterOptions(base_port=7500), "--base-port 7400, not 7500"),
+        (ClusterOptions(partitions=4), "--partitions 1, not 4"),
+        (ClusterOptions(replicas=5), "--replicas 3, not 5"),
+        (ClusterOptions(consensus="paxos"), "--consensus raft, not paxos"),
+        (ClusterOptions(write_quorum=2), "--write-quorum 0, not 2"),
     ],
 )
 def test_options_conflicting_with_existing_cluster_are_rejected(
-    tmp_path: Path, wanted: Wanted, message: str
+    tmp_path: Path, wanted: ClusterOptions, message: str
 ) -> None:
     write_manifest(tmp_path, nodes=5)
     code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, wanted))
@@ -105,34 +105,34 @@ def test_options_conflicting_with_existing_cluster_are_rejected(
 def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
     write_manifest(tmp_path, nodes=5)
     (tmp_path / "n1").rmdir()
-    assert len(LocalCluster.prepare(tmp_path, Wanted(nodes=1)).manifest.nodes) == 1
+    assert len(LocalCluster.prepare(tmp_path, ClusterOptions(nodes=1)).manifest.nodes) == 1
 
 
 @pytest.mark.parametrize(
     ("wanted", "message"),
     [
-        (Wanted(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
+        (ClusterOptions(nodes=2, replicas=3), "2 nodes cannot hold 3 replicas: lower --replicas"),
         (
-            Wanted(base_port=65_534),
+            ClusterOptions(base_port=65_534),
             "3 nodes from port 65534 would need ports above 65535; lower --base-port",
         ),
         (
-            Wanted(write_quorum=2),
+            ClusterOptions(write_quorum=2),
             "a write quorum of 2 needs --consensus paxos: raft always uses a majority",
         ),
         (
-            Wanted(nodes=5, consensus="paxos", write_quorum=4),
+            ClusterOptions(nodes=5, consensus="paxos", write_quorum=4),
             "a write quorum of 4 is more than the 3 replicas of a partition; lower it",
         ),
     ],
 )
-def test_impossible_configuration_is_rejected(wanted: Wanted, message: str) -> None:
+def test_impossible_configuration_is_rejected(wanted: ClusterOptions, message: str) -> None:
     assert failure_of(wanted.manifest) == (Exit.USAGE, message)
 
 
 def test_data_without_manifest_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "n2").mkdir()
-    code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, Wanted()))
+    code, line = failure_of(lambda: LocalCluster.prepare(tmp_path, ClusterOptions()))
     assert code == Exit.REFUSED
     assert "the node directories n2 but no cluster.json" in line
 
@@ -178,7 +178,9 @@ def test_node_counts_as_running_immediately_after_start(tmp_path: Path) -> None:
         def command_of(self, node: LocalNode) -> list[str]:
             return [sys.executable, "-c", "import signal; signal.pause()"]
 
-    cluster = SleepingCluster(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
+    cluster = SleepingCluster(
+        tmp_path, ClusterOptions(nodes=1, base_port=free_ports(1)[0]).manifest()
+    )
     cluster.start(cluster.manifest.nodes)
     assert cluster.running() == list(cluster.manifest.nodes)
     assert asyncio.run(cluster.stop()) == []
@@ -235,7 +237,7 @@ def test_starting_cluster_counts_as_existing(tmp_path: Path) -> None:
     with start_up(data) as up:
         present = LocalCluster.find(data).manifest
         try:
-            assert LocalCluster.prepare(data, Wanted()).manifest == present
+            assert LocalCluster.prepare(data, ClusterOptions()).manifest == present
         finally:
             up.terminate()
 
@@ -261,7 +263,9 @@ def test_node_exiting_with_zero_counts_as_removed(
         def command_of(self, node: LocalNode) -> list[str]:
             return [sys.executable, "-c", f"raise SystemExit({code})"]
 
-    cluster = ExitingCluster(tmp_path, Wanted(nodes=1, base_port=free_ports(1)[0]).manifest())
+    cluster = ExitingCluster(
+        tmp_path, ClusterOptions(nodes=1, base_port=free_ports(1)[0]).manifest()
+    )
     cluster.start(cluster.manifest.nodes)
     while cluster.running():
         pass
@@ -274,7 +278,7 @@ def test_command_lines_include_current_process() -> None:
 
 
 def test_node_command_passes_all_settings_as_options(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=1, base_port=7410).manifest())
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=1, base_port=7410).manifest())
     command = cluster.command_of(cluster.manifest.nodes[0])
     assert command[1:4] == ["-P", "-m", "kvorum_server"]
     assert dict(zip(command[4::2], command[5::2], strict=True)) == {
@@ -290,7 +294,7 @@ def test_node_command_passes_all_settings_as_options(tmp_path: Path) -> None:
 
 
 def test_consensus_settings_are_persisted(tmp_path: Path) -> None:
-    manifest = Wanted(nodes=5, replicas=5, consensus="paxos", write_quorum=2).manifest()
+    manifest = ClusterOptions(nodes=5, replicas=5, consensus="paxos", write_quorum=2).manifest()
     cluster = LocalCluster(tmp_path, manifest)
     cluster.record()
     assert load_manifest(tmp_path) == manifest
@@ -299,7 +303,7 @@ def test_consensus_settings_are_persisted(tmp_path: Path) -> None:
 
 
 def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
-    manifest = Wanted(nodes=1, base_port=7410).manifest().grown(3)
+    manifest = ClusterOptions(nodes=1, base_port=7410).manifest().grown(3)
     assert [node.address for node in manifest.nodes] == [f"127.0.0.1:741{n}" for n in range(3)]
     assert manifest.initial_cluster == "n1=127.0.0.1:7410"
     cluster = LocalCluster(tmp_path, manifest)
@@ -308,7 +312,7 @@ def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
     command = cluster.command_of(manifest.nodes[2])
     assert command[command.index("--join") + 1] == "127.0.0.1:7410,127.0.0.1:7411"
     assert "--initial-cluster" not in command
-    code, line = failure_of(lambda: Wanted(base_port=65_530).manifest().grown(9))
+    code, line = failure_of(lambda: ClusterOptions(base_port=65_530).manifest().grown(9))
     assert (code, line) == (
         Exit.USAGE,
         "6 more nodes would need ports above 65535; add fewer nodes",
@@ -316,7 +320,7 @@ def test_grown_cluster_keeps_initial_cluster(tmp_path: Path) -> None:
 
 
 def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=1, base_port=7410).manifest().grown(3))
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=1, base_port=7410).manifest().grown(3))
     cluster.record()
     for _ in range(2):
         (tmp_path / "n3").mkdir()
@@ -328,7 +332,7 @@ def test_removed_node_frees_name_and_keeps_data(tmp_path: Path) -> None:
 
 
 def test_removed_initial_member_stays_in_initial_cluster(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=3, base_port=7410).manifest())
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=3, base_port=7410).manifest())
     initial = cluster.manifest.initial_cluster
     cluster.forget(cluster.manifest.nodes[1])
     assert cluster.manifest.endpoints == "127.0.0.1:7410,127.0.0.1:7412"
@@ -372,14 +376,14 @@ def test_unwritable_directory_is_reported(tmp_path: Path) -> None:
 def test_last_log_line_is_sanitized_and_truncated(
     tmp_path: Path, log: bytes, expected: str
 ) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=1).manifest())
     assert cluster.last_log_line("n1") == ""
     cluster.log_of("n1").write_bytes(log)
     assert cluster.last_log_line("n1") == expected
 
 
 def test_dead_node_is_shown_with_last_log_line(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, Wanted(nodes=1).manifest())
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=1).manifest())
     cluster.log_of("n1").write_text("disk full\n")
     views = [NodeView("n1", "127.0.0.1:7400", None, supervisor.DOWN)]
     assert not supervisor.serves(views)
@@ -393,7 +397,7 @@ def test_cluster_is_not_serving_until_every_node_knows_the_partitions(tmp_path: 
     early = NodeView("n2", "127.0.0.1:7401", replace(NODE, partitions=()))
     assert supervisor.serves([ready])
     assert not supervisor.serves([early, ready])
-    cluster = LocalCluster(tmp_path, Wanted(nodes=2).manifest())
+    cluster = LocalCluster(tmp_path, ClusterOptions(nodes=2).manifest())
     assert "1 partition ·" in str(supervisor.cluster_parts(cluster, [early, ready])[0])
     assert "0 partitions" not in str(supervisor.cluster_parts(cluster, [early])[0])
 
@@ -407,8 +411,8 @@ def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
     for name in ("n2", "n3"):
         (tmp_path / name).mkdir()
     write_lost_nodes(tmp_path / "n1", ["n2", "n3"])
-    assert LocalCluster.prepare(tmp_path, Wanted()).exclude_lost_nodes() == ["n2", "n3"]
-    cluster = LocalCluster.prepare(tmp_path, Wanted())
+    assert LocalCluster.prepare(tmp_path, ClusterOptions()).exclude_lost_nodes() == ["n2", "n3"]
+    cluster = LocalCluster.prepare(tmp_path, ClusterOptions())
     assert cluster.exclude_lost_nodes() == []
     assert [node.name for node in cluster.manifest.nodes] == ["n1"]
     assert sorted(path.name for path in tmp_path.iterdir() if path.is_dir()) == [
@@ -426,7 +430,7 @@ def test_lost_nodes_are_not_restarted(tmp_path: Path) -> None:
     "name", ["my data", "it's", "two  spaces", "new\nline", "gr\udcfcn", "a\\b"]
 )
 def test_suggested_data_option_is_shell_quoted(tmp_path: Path, name: str) -> None:
-    cluster = LocalCluster(tmp_path / name, Wanted(nodes=1).manifest())
+    cluster = LocalCluster(tmp_path / name, ClusterOptions(nodes=1).manifest())
     suggested = str(Stop(Exit.REFUSED, f"printf %s{cluster.data_option}"))
     output = subprocess.run(["bash", "-c", suggested], capture_output=True, check=True).stdout
     assert output == b"--data" + os.fsencode(tmp_path / name)

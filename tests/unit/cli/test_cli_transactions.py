@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kvorum import TransactionInfo
-from kvorum._transactions.coordinator import described, joined
+from kvorum._transactions.coordinator import joined, transaction_info_of
 from kvorum_cli.commands.transactions import chosen, conclusion, next_step, transaction_row
 from kvorum_cli.exits import Exit, Stop
 from kvorum_proto import command_pb2 as wire
@@ -16,13 +16,13 @@ PENDING = TransactionInfo("ab" * 16 + "-3-9000", "pending", 1.4, 3, (2, 4), 5, 3
 
 def test_transaction_reports_from_groups_are_merged() -> None:
     reported = wire.TransactionInfo(transaction=IDENTITY, age_ms=1400, locks=2)
-    one, other = (described(reported, group, 5400) for group in (2, 4))
+    one, other = (transaction_info_of(reported, group, 5400) for group in (2, 4))
     assert joined(one, replace(other, locks=3)) == PENDING
     here = wire.TransactionInfo(
         transaction=IDENTITY, outcome=wire.COMMITTED, age_ms=100, participants=[4]
     )
-    decided = joined(one, described(here, 3, 5400))
-    assert decided == joined(described(here, 3, 5400), one)
+    decided = joined(one, transaction_info_of(here, 3, 5400))
+    assert decided == joined(transaction_info_of(here, 3, 5400), one)
     assert (decided.outcome, decided.groups, decided.remaining) == ("committed", (2, 4), 0)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvorum import TLS
 from kvorum_cli.certificates import make_ca, make_node
-from kvorum_cli.local.cluster import LocalCluster, Wanted, load_manifest
+from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, load_manifest
 from kvorum_cli.local.credentials import ADMIN, certify, files_of_node, files_of_user, user_name
 from kvorum_cli.local.supervisor import json_cluster
 from kvorum_proto.net.certificate_names import Names
@@ -71,11 +71,11 @@ def test_user_name_is_login_name_unless_reserved_or_invalid(
 
 
 def test_tls_setting_is_persisted(tmp_path: Path) -> None:
-    cluster = LocalCluster.prepare(tmp_path, Wanted(tls=True))
+    cluster = LocalCluster.prepare(tmp_path, ClusterOptions(tls=True))
     cluster.record()
     (tmp_path / "n1").mkdir()
-    assert LocalCluster.prepare(tmp_path, Wanted()).manifest.tls
-    assert not LocalCluster.prepare(tmp_path, Wanted(tls=False)).manifest.tls
+    assert LocalCluster.prepare(tmp_path, ClusterOptions()).manifest.tls
+    assert not LocalCluster.prepare(tmp_path, ClusterOptions(tls=False)).manifest.tls
     assert load_manifest(tmp_path) == cluster.manifest
     command = cluster.command_of(cluster.manifest.nodes[1])
     certificate = command[command.index("--tls-certificate") + 1]
@@ -85,7 +85,7 @@ def test_tls_setting_is_persisted(tmp_path: Path) -> None:
 
 
 def test_manifest_without_tls_field_means_no_tls(tmp_path: Path) -> None:
-    cluster = LocalCluster.prepare(tmp_path, Wanted())
+    cluster = LocalCluster.prepare(tmp_path, ClusterOptions())
     cluster.record()
     path = tmp_path / "cluster.json"
     content = json.loads(path.read_text())
@@ -96,5 +96,5 @@ def test_manifest_without_tls_field_means_no_tls(tmp_path: Path) -> None:
 
 
 def test_json_output_includes_client_env_file(tmp_path: Path) -> None:
-    cluster = LocalCluster.prepare(tmp_path / "my data", Wanted(tls=True))
+    cluster = LocalCluster.prepare(tmp_path / "my data", ClusterOptions(tls=True))
     assert json_cluster(cluster)["client_file"] == str(tmp_path / "my data" / "client.env")

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from kvorum_cli.certificates import Made, make_ca, make_node
+from kvorum_cli.certificates import IssuedCertificate, make_ca, make_node
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.node.certificates import Certificates, Validity
 
 
-def certificates(node: Made, ca: Path) -> Certificates:
+def certificates(node: IssuedCertificate, ca: Path) -> Certificates:
     return Certificates(Tls(TlsFiles(str(ca), str(node.files.certificate), str(node.files.key))))
 
 

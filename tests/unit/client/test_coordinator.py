@@ -114,7 +114,7 @@ def test_one_group_needs_one_round() -> None:
     coordinator = Coordinator(IDENTITY, {PRIMARY: puts(a="1")})
     ((group, decide),) = coordinator.messages().items()
     coordinator.answered({group: outcome_or_error(primary.do(decide))})
-    assert coordinator.phase is Phase.OVER
+    assert coordinator.phase is Phase.FINISHED
     assert primary.get(b"a") == b"1"
 
 

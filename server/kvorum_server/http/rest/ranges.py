@@ -113,7 +113,7 @@ class Ranges:
         with hold():
             # The library validates the range and finds the start, but its watch is never started.
             watch = call.client.watch(key, prefix=prefix, from_revision=start)
-            starts = await watch._find_begins()
+            starts = await watch._find_start_revisions()
             if start:
                 await _check_history(call, watch._wanted, starts)
             table = await call.client.caller.table("watch", None)
