@@ -68,7 +68,8 @@ class AccountTable:
     roles: dict[str, Role] = field(default_factory=dict)
     state: AuthState = field(default_factory=AuthState)
     revoked_certificates: dict[str, RevokedCertificate] = field(default_factory=dict)
-    """By serial number. Revocations apply whether or not auth is enabled."""
+    """The revoked certificates, keyed by serial number. They are rejected even if auth is disabled.
+    """
 
     @classmethod
     def from_backup(cls, saved: BackupUsers) -> Self:

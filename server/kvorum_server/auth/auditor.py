@@ -47,7 +47,10 @@ class AuditRecord:
     """"done", "refused", or "unknown" if the command may still be applied."""
     reason: str = ""
     origin: str = ""
-    """The caller's address, if the request claims to be forwarded by a node."""
+    """The address of the original client, if a node forwarded the request; otherwise empty.
+
+    It is copied from the request. With TLS, the audit log uses it only if the sender is a node.
+    """
 
 
 class Auditor:

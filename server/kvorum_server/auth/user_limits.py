@@ -9,10 +9,13 @@ From this level on, removing a user also deletes the user's sessions and leases.
 """
 
 ADMIN_RESERVE: Final = 64
-"""Connections, sessions or watches that only administrators get, on top of the shared limit."""
+"""The number of extra connections that a node accepts from administrators once it is full.
+
+The limits on sessions and on watches each have a reserve of the same size.
+"""
 ADMIN_SHARE: Final = 16
-"""The number of connections, sessions or watches up to which one administrator may use the extra
-capacity that is reserved for administrators.
+"""An administrator who already has this many connections cannot use the extra connections that are
+reserved for administrators. The same rule applies to sessions and to watches.
 """
 
 UNPRIVILEGED_CONNECTIONS_MAX: Final = 16

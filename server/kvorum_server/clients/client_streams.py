@@ -80,7 +80,11 @@ class ClientStreams:
             bytes_max=config.replies_bytes_max,
             connection_bytes_max=config.client_outbox_bytes_max // CONGESTED_PART,
         )
-        """The unsent replies of gRPC calls, which share ``replies_bytes_max`` with the streams."""
+        """The memory budget for unsent replies to ordinary gRPC calls.
+
+        These replies and the replies on kvorum's own client streams together count toward the
+        option ``replies_bytes_max``.
+        """
         self._last_number = 0
         self._greeted: dict[int, int | None] = {}
         """Maps the id of each stream that has completed its handshake to the numeric id of its

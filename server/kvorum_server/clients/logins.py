@@ -37,7 +37,9 @@ WAITING_MAX = 256
 REMEMBERED_MAX = 1000
 
 Attempt: TypeAlias = tuple[str, bytes, bytes]
-"""The user name, the stored hash of its password, and a keyed digest of the given password."""
+"""The key in the cache of password checks: (user name, stored password hash, keyed digest of the
+password that the client sent).
+"""
 
 
 class LoginRejected(Exception):

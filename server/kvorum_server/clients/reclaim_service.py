@@ -1,4 +1,4 @@
-"""Returns the disk space of compacted history on request: ``Cluster.Reclaim`` and ``Defragment``.
+"""Frees the disk space of compacted history, for the RPCs ``Cluster.Reclaim`` and ``Defragment``.
 
 A node normally frees this space gradually. On request, it finishes deleting the compacted history,
 takes a checkpoint, and rewrites the storage engine's files in a thread. It keeps serving meanwhile.

@@ -1,12 +1,13 @@
-"""Sans-I/O client request streams, with admission control and backpressure.
+"""Serves the streams on which clients send requests. This module does no I/O itself.
 
-The cost of a stream is per frame, not per request. An incoming frame becomes a few events for the
-ReplicaManager, and all queued replies are sent together. Results arrive already encoded and are
-only wrapped (``EncodedReplies`` has the wire format of ``Replies``).
+Requests arrive in batches, called *frames*. To save CPU time, they are also passed in batches to
+the ReplicaManager, which executes them. All queued replies are sent together. Their results are
+already encoded and are not decoded here (``EncodedReplies`` has the wire format of ``Replies``).
 
-Under overload, requests are rejected with BUSY before they reach the ReplicaManager; only urgent
-requests (lease renewals) pass. If replies pile up for a slow client, the ReplicaManager pauses its
-reads. If they exceed the outbox limit, the stream is closed.
+An overloaded node rejects requests with BUSY before it executes them. Lease renewals are exempt.
+
+If a client receives its replies too slowly, the node postpones that client's read requests. If the
+unsent replies exceed ``client_outbox_bytes_max``, the node closes the stream.
 """
 
 import dataclasses

@@ -1,13 +1,12 @@
-"""Sans-I/O watch streams. One stream carries all watches of a client, across groups.
+"""Serves the streams on which clients receive watch events. This module does no I/O itself.
 
-Each client frame becomes one event for the ReplicaManager. Queued watch events are sent in frames
-of about FRAME_BYTES_MAX. An event is encoded once for all watches, and each frame is built only
-after the previous one is written, so an event queued for many watches is in memory once.
+One stream carries all watches of a client, across Raft groups. Events are sent in messages of about
+FRAME_BYTES_MAX bytes. Each message is built only after the previous one is written. An event that
+is queued for many watches is therefore encoded and kept in memory only once.
 
-A slow client uses bounded memory and loses no events. When its queue exceeds its share, the
-ReplicaManager pauses its watches and later resumes them from history. The share shrinks with the
-number of streams, so the total stays below ``replies_bytes_max``. A stream is never closed for
-being slow, but a watch gets an error if the history it needs has been compacted.
+The streams share ``replies_bytes_max`` bytes of queue space. If a slow client fills its share, its
+watches are paused. They later resume from the stored history, so no events are lost. A stream is
+never closed for being slow, but a watch fails if the history it needs has been compacted.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,7 @@
-"""Log consensus: the core of a replica (``ConsensusCore``) and the two protocols.
+"""Log replication with Raft or Multi-Paxos. ``ConsensusCore`` holds the logic that both share.
 
-``PROTOCOLS`` is the only place that maps a name to a protocol. The name is stored in the cluster's
-bootstrap record.
+A cluster stores the name of its protocol when it is created. ``PROTOCOLS`` is the only place that
+maps such a name to an implementation.
 """
 
 from collections.abc import Mapping

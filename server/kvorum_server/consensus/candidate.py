@@ -1,7 +1,8 @@
-"""The candidate role.
+"""The behavior of a replica while it is a candidate in a leader election.
 
-A pre-vote does not increase any term, so a replica that cannot win does not disrupt the group. The
-protocol decides what happens after a won election (``Elections.elected``).
+A candidate first runs a pre-vote, which does not increase any term. A replica that cannot win
+therefore does not disrupt the group. Raft and Multi-Paxos differ in what the winner does next (see
+``Elections.elected``).
 """
 
 from typing import TYPE_CHECKING

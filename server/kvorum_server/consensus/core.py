@@ -45,7 +45,10 @@ from kvorum_server.types import (
 )
 
 LOG_OVERRUN = 2
-"""The committed part of the in-memory log may grow to this multiple of ``log_bytes_max``."""
+"""The hard limit on committed entries in the in-memory log, as a multiple of ``log_bytes_max``.
+
+Above this limit, a leader rejects new proposals until the log has been compacted.
+"""
 
 
 class ConsensusCore:

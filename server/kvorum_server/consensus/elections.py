@@ -1,7 +1,7 @@
-"""Elections: the interface in which Raft and Multi-Paxos differ, and the shared voting rules.
+"""Leader elections: the shared voting rules, and an interface that Raft and Multi-Paxos implement.
 
-The protocol decides which candidates are eligible. The other rules are shared: a replica votes once
-per term, not while it has a live leader, and not if it may have lost its durable state.
+Each protocol has its own rule for which candidates may win. In both, a replica votes at most once
+per term. It does not vote while its leader is active, or if it may have lost data on disk.
 """
 
 from collections.abc import Mapping

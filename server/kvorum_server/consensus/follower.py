@@ -43,11 +43,17 @@ class Follower:
         self.core = core
         self._fresh_at = 0
         self._confirmed: tuple[int, int] | None = None
-        """(commit index, time): once that index is applied, the state is current as of that time.
+        """A (log index, time in ms) pair from a heartbeat of the leader, or None.
+
+        The leader guarantees that no write beyond that index was committed before that time. The
+        follower uses the pair to bound the staleness of its data.
         """
         self._responded_at: int | None = None
         self._announced: tuple[int, int] | None = None
-        """(commit index, time received) of an append request, kept until that index is applied."""
+        """A commit index that the leader sent, and the time (ms) at which it arrived, or None.
+
+        The follower tracks one such index at a time, to estimate how far it lags behind the leader.
+        """
         self._reached_at = 0
 
     def fresh_at(self, applied: int) -> int:

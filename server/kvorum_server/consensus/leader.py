@@ -37,10 +37,12 @@ A leader cannot serve if its log writes have stalled, or if it has lost its stat
 """
 
 IDLE_TIMEOUTS = 2
-"""A leader halves its heartbeat rate after this many maximum election timeouts without activity."""
+"""How long a leader must be idle before it halves its heartbeat rate, as a multiple of the longest
+election timeout.
+"""
 IDLE_HEARTBEATS_MIN = 5
-"""The minimum number of normal heartbeat intervals per election timeout that allows an idle leader
-to halve its heartbeat rate.
+"""An idle leader halves its heartbeat rate only if the shortest election timeout is at least this
+many normal heartbeat intervals.
 """
 
 NO_OP_LEVEL = 1

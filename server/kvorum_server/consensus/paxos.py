@@ -21,8 +21,9 @@ from kvorum_server.types import (
 )
 
 REPLICAS_MAX = 1_000_000
-"""A term is ``round * REPLICAS_MAX + replica``, which is easy to read: 3000002 is round 3 of
-replica 2. Replica ids are sequential, and each move of a group to another node uses a new one.
+"""The exclusive upper bound on replica ids. It is large because ids are never reused.
+
+A Paxos term is ``round * REPLICAS_MAX + replica``. For example, 3000002 is round 3 of replica 2.
 """
 
 

@@ -45,7 +45,9 @@ class Progress:
     matched: int = 0
     state: ProgressState = ProgressState.PROBE
     probing: bool = False
-    """PROBE only: whether a probe is in flight."""
+    """Whether the leader awaits the response to a probe: an append request that tests where the
+    follower's log matches its own. Always False outside ``ProgressState.PROBE``.
+    """
     lost_probes: int = 0
     """The number of consecutive probes that the follower has ignored while it kept responding to
     heartbeats.
@@ -57,19 +59,16 @@ class Progress:
     sent_commit: int = 0
     """The highest commit index sent to the follower."""
     sent_at: int = 0
-    """The timestamp in the follower's latest heartbeat response, in milliseconds on the follower's
-    own clock.
-    """
+    """The time at which the follower sent its latest heartbeat response (ms, follower's clock)."""
     round_started_at: int = 0
     """The newest timestamp (ms) that the leader had received from this follower when it started its
     latest leadership check. Such a check is a round of heartbeats to a quorum (Raft's ReadIndex).
     """
     confirmed_at: int = 0
-    """A timestamp (ms) from one of the follower's heartbeat responses, after which a quorum
-    confirmed that the leader was still leading.
+    """The latest time (ms, follower's clock) at which this leader is known to have still been the
+    leader, as confirmed by a quorum.
 
-    The leader sends the timestamp back to the follower, which uses it to bound the staleness of its
-    data.
+    The leader sends this time to the follower, which uses it to bound the staleness of its data.
     """
     disk_full: bool = False
     watched: bool = False

@@ -1,4 +1,8 @@
-"""The ``Election`` service. Its candidates compete with those of etcd's Go client too."""
+"""etcd's ``Election`` service.
+
+It uses the same keys as the ``concurrency`` package of etcd's Go client, so users of both can join
+the same election.
+"""
 
 from typing import Final, NoReturn
 

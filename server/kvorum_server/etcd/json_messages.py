@@ -14,7 +14,10 @@ from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, kvorum_failu
 from kvorum_server.transport.status import Status
 
 TOKENS_MAX: Final = 40_000
-"""Limits the strings, braces and commas in one request, because parsing blocks the event loop."""
+"""The maximum total number of strings, braces and commas in one JSON request.
+
+Parsing a larger request would block the event loop for too long.
+"""
 WHOLE_MESSAGE_BYTES_MAX: Final = 8 << 10
 """A larger response is encoded field by field, so that other tasks can run in between."""
 

@@ -1,7 +1,8 @@
-"""The keys that etcd's clients see, and the one partition that stores them.
+"""Maps the keys of etcd clients to the keys that kvorum stores.
 
-Revisions, leases and watches belong to a partition, so an etcd keyspace cannot span several. With
-``etcd_tag``, every key gets that hash tag as a prefix, which selects one partition.
+All these keys must be in one partition, because each partition has its own revisions, leases and
+watches. A cluster with several partitions therefore needs the option ``--etcd-tag NAME``. It adds
+the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix in one partition.
 """
 
 from typing import Final

@@ -14,7 +14,7 @@ from kvorum_server.etcd.context import Context, EtcdMethod, parse, unary
 from kvorum_server.etcd.errors import LEASE_TTL_TOO_LARGE, TIMED_OUT, EtcdError
 
 TTL_SECONDS_MIN = 2
-"""etcd raises a shorter TTL to this one."""
+"""The minimum TTL of a lease. As in etcd, a shorter requested TTL is rounded up to this value."""
 UNKNOWN_TTL = -1
 POLL_SECONDS = 0.02
 """How often a revoke call checks whether the remaining keys of a large lease have been deleted."""

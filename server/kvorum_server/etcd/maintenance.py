@@ -1,4 +1,8 @@
-"""The ``Maintenance`` service. "The leader" is the leader of the partition with etcd's keys."""
+"""etcd's ``Maintenance`` service.
+
+etcd has one leader, but kvorum has one per partition. This service uses the leader of the partition
+that stores the data of etcd clients.
+"""
 
 import asyncio
 import math

@@ -48,7 +48,9 @@ class Reservation:
         self._can_restart = can_restart
         self._has_slot = self._has_lock = self._is_large = False
         self.finished_bytes = 0
-        """The size of the response's completed ranges, if it has several."""
+        """The total size of the key ranges that were already read for this response. The response
+        to a txn can contain several ranges.
+        """
 
     @property
     def must_wait(self) -> bool:

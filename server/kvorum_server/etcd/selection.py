@@ -16,7 +16,10 @@ SORT_FIELDS: Final[dict[int, str]] = {
     etcd.RangeRequest.MOD: "mod_revision",
     etcd.RangeRequest.VALUE: "value",
 }
-"""The field by which to sort. A scan already returns the keys in order."""
+"""Maps each ``sort_target`` of an etcd range request to the name of the field to sort by.
+
+``KEY`` maps to "", because the results are already in key order.
+"""
 
 PAGE_LIMIT_MAX: Final = (1 << 32) - 1
 ITEM_OVERHEAD_BYTES: Final = 64
@@ -58,7 +61,7 @@ class Selection:
         pairs that sort beyond that limit are dropped from time to time.
         """
         self.is_reverse = self._is_descending and not self._sort_field
-        """Whether the pages must arrive in descending key order."""
+        """Whether the caller must read the key range in descending key order."""
         self.size_bytes = 0
 
     def fill_query(self, query: wire.Range) -> None:

@@ -1,4 +1,6 @@
-"""Key ranges at a revision, and a cache of their key counts."""
+"""Helpers for etcd range reads: a type for key ranges, and a cache of how many keys a range had at
+a given revision.
+"""
 
 from collections import OrderedDict
 from collections.abc import Iterable

@@ -40,7 +40,10 @@ DUPLICATE_ID: Final = Failure(
 )
 
 REQUESTS_MAX: Final = 32
-"""The number of requests of one stream that are read ahead and validated concurrently."""
+"""The maximum number of received requests that are queued for processing on one watch stream.
+
+The queued requests are validated concurrently.
+"""
 RESUMED_BYTES: Final = 256 << 10
 RESUME_SECONDS: Final = 0.002
 """The delay in seconds between resuming one batch of paused watches and the next.
@@ -106,7 +109,10 @@ class WatchStream:
         self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
         self._progress = ProgressRequests(self._watchers, self, context.keyspace)
         self._paused: dict[Watcher, int] = {}
-        """The size of the next response of each paused watch, longest paused first."""
+        """Maps each paused watch to the number of bytes of buffer space that it needs to resume.
+
+        The watch that was paused first comes first.
+        """
         self._has_paused = asyncio.Event()
         self._capacity = asyncio.Lock()
         """The lock that a task holds while it waits for space in the stream's send buffer. The

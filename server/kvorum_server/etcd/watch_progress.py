@@ -14,7 +14,9 @@ from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.watcher import Responder, Watcher
 
 NO_WATCH: Final = -1
-"""The watch id of a response that concerns the whole stream, or a watch that was rejected."""
+"""The ``watch_id`` in responses that belong to no existing watch: stream-wide progress
+notifications, and rejections of a request to create a watch.
+"""
 
 RESPONSES_MAX: Final = 64
 """The maximum number of unanswered progress requests that one watch stream tracks. Further progress

@@ -129,13 +129,14 @@ class Watcher:
         self._start_revision = self._position.revision
         self._batches: list[EventBatch] = []
         self._size = 0
-        """The encoded size of ``_batches``."""
+        """The total size, in bytes, of the encoded events that this watch has not sent yet."""
         self._is_attached = False
         self._is_admitted = False
-        """Whether this watch may send events without first checking for space in the send buffer.
+        """Whether this watch may send events without checking for space in the send buffer.
 
-        The flag is set when a large response is sent, and cleared when the node next reports the
-        watch's progress. The node produces only a bounded number of events in between.
+        Once a large response has passed that check, the events that immediately follow are exempt.
+        The exemption ends at the watch's next progress update, so it covers a bounded number of
+        events.
         """
         self._quiet_ticks = 0
         self._is_progress_due = False

@@ -19,11 +19,10 @@ from kvorum_server.etcd.spans import Span, overlay
 from kvorum_server.transport.status import Status
 
 TXN_OPERATIONS_MAX: Final = 128
-"""The maximum number of compares in a txn, and of operations in each of its two branches. This is
-etcd's default limit.
+"""The maximum length of each list in a txn: compares, success operations and failure operations.
 
-For a nested txn, the limit is reduced by the length of the longest of those three lists in each
-enclosing txn.
+This is etcd's default limit. As in etcd, nested txns share it: if the longest list of a txn has 100
+items, the limit for a txn nested in it is 28.
 """
 
 RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {
@@ -186,7 +185,7 @@ class TxnConversion:
     ) -> None:
         self._keyspace = keyspace
         self._written: list[Span] = []
-        """The keys that the operations so far have changed."""
+        """The key ranges written by the txn's earlier operations."""
         self._reads: list[tuple[Selection, Span, list[Span]]] = []
         self.response = etcd.TxnResponse()
         self._convert(request, result, self.response)

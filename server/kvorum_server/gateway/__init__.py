@@ -1,1 +1,4 @@
-"""``kvorum.v1.Store``: the client library run inside a node, for callers without one."""
+"""The gRPC service ``kvorum.v1.Store``, for programs that do not use kvorum's client library.
+
+The node runs that library on their behalf.
+"""

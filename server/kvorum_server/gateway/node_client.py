@@ -1,4 +1,8 @@
-"""The client that a node uses on behalf of one user."""
+"""A kvorum client that runs inside a node.
+
+Programs that do not use kvorum's client library may send a request to any node. The node uses this
+client to forward the request to the right leader, with the permissions of the program's user.
+"""
 
 import random
 from collections.abc import Callable, Mapping

@@ -37,10 +37,10 @@ class OpenStreams:
     def __init__(self, guard: CallGuard) -> None:
         self._guard = guard
         self._calls: dict[tuple[str, RemoteCaller, bool], dict[Interrupt, bool]] = {}
-        """The running calls, grouped by (RPC method, client, whether the call started without a
-        user).
+        """The running calls, as a nested dict.
 
-        Each group maps the callback that interrupts a call to True if that call may run
+        The outer key is (RPC method, client, whether the call started unauthenticated). The inner
+        key is a callback that interrupts one call. The value is True if that call may run
         indefinitely.
         """
         self._timer: asyncio.TimerHandle | None = None

@@ -1,7 +1,7 @@
-"""Maps client errors to a gRPC status, a message and a machine-readable code.
+"""Maps the exceptions of kvorum's client library to a gRPC status, a message and an error code.
 
-The code comes from ``command.proto`` if a node rejected the request, and from the name of the
-library's error otherwise. ``docs/guide/other-languages.md`` has the table.
+If a node rejected the request, the error code is the one from ``command.proto``. Otherwise it is
+derived from the name of the exception class. ``docs/guide/other-languages.md`` lists the codes.
 """
 
 from typing import NamedTuple

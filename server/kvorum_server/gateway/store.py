@@ -39,10 +39,10 @@ being read.
 """
 
 PageSource: TypeAlias = tuple[tuple[int, ...], bool]
-"""What a scan reads from: (the ids of its partitions, whether stale reads are allowed).
+"""What a range scan reads from: (partition ids, whether stale reads are allowed).
 
-The limits on concurrent page reads apply separately to each such pair. Scans of a partition that
-has no leader therefore do not delay other scans.
+A node limits concurrent scan reads separately for each ``PageSource``. A partition without a leader
+therefore does not delay the scans of other partitions.
 """
 
 Serve: TypeAlias = Callable[[Requester, NodeClient, bytes, TaskCall], Awaitable[None]]

@@ -1,11 +1,12 @@
-"""Delivers the events of a key range to a callback, once and in order, without buffering them.
+"""Delivers the watch events of a key range to a subscriber inside the node, once and in order.
 
-The node's own replicas serve a subscription directly, and all subscribers of an event share its
-encoding. A partition that this node does not hold, or holds only in a stale replica, is relayed
-from another node through the client library.
+Events normally come from this node's own replicas, and are encoded only once for all subscribers.
+If this node has no up-to-date replica of a partition, it fetches the events from another node
+through the client library.
 
-A subscriber that cannot accept a batch is *detached*, and keeps only its position. When it attaches
-again, the events are read from the history.
+Events are not buffered. A subscriber that cannot accept more is *detached*, and only its position
+is kept. When it has capacity again, it calls ``attach`` and receives the missed events from the
+partition's stored history.
 """
 
 import asyncio
@@ -48,7 +49,9 @@ class EventBatch:
         self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
         """The number of events in this batch whose revision is ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
-        """A cache for splitting this batch in two. It maps n to (the first n events, the rest)."""
+        """Cached results of ``EventEncoder.split``. Maps n to two batches: the first n of these
+        watch events, and the remaining ones.
+        """
 
 
 class EventEncoder:
@@ -286,11 +289,9 @@ class Subscription:
         self._on_progress = on_progress
         self._subscriber = subscriber
         self._wanted = wanted
+        # The watch on `positions[i]` is registered with the local replicas under the id i + 1.
         self.positions = [Position(group, revision) for group, revision in starts.items()]
-        """How far the watch has progressed in each watched partition.
-
-        This node's replicas refer to the partition at index i by the watch id i + 1.
-        """
+        """The watch's progress: one ``Position`` for each watched partition."""
         self._encoder = encoder
         self._watches = watches
         self._remote = remote

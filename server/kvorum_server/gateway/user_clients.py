@@ -12,7 +12,9 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.gateway.node_client import NodeClient
 
 USERS_MAX = 64
-"""Idle clients are closed when there are more clients than this."""
+"""The number of per-user ``NodeClient`` objects that a node caches. Above this number, it closes
+the idle ones.
+"""
 
 ClientKey: TypeAlias = tuple[int, bool] | None
 """The key of a cached client: (user id, whether the user logged in with a password). None while

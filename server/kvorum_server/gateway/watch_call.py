@@ -92,10 +92,10 @@ class WatchCall:
         self._output = output
         self._subscription = subscribe(self)
         self._detached: asyncio.Future[int | KvorumError]
-        """A future that completes when event delivery stops.
+        """A future that completes when event delivery pauses or fails.
 
-        If the send buffer is full, its result is the number of bytes that must be sent next. If the
-        watch has failed, its result is the error.
+        Delivery pauses if a batch of events does not fit in the send buffer. The result is then the
+        size of that batch in bytes. After a failure, the result is the error.
         """
         self._is_quiet = False
 

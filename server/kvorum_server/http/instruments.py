@@ -65,7 +65,8 @@ class Instruments:
         """Time on the leader from creating a log entry to committing it."""
         self.syncs = Histogram()
         self.transitions: Counter[str] = Counter()
-        """Logged state transitions, by name."""
+        """Maps the name of each replica log event, such as "state lost", to how often it occurred.
+        """
         self.campaigns = 0
         self.leader_changes = 0
         self._leaders: dict[GroupId, str | int] = {}

@@ -42,7 +42,9 @@ error responses.
 """
 
 LINE_BYTES_MAX = 8190
-"""The limit on a request line, not counting the keys in its URL."""
+"""The base limit, in bytes, on the first line of an HTTP request. The server adds enough space for
+two percent-encoded kvorum keys in the URL.
+"""
 
 NO_ADDRESS = ("0.0.0.0", 0)
 """The placeholder address of a client that has already disconnected."""

@@ -41,7 +41,9 @@ RESERVED = b"\x00"
 TRANSACTION_NUMBER_BYTES = 16
 
 TXN_TOTAL_FACTOR = 8
-"""A txn with all its nested txns may hold this multiple of ``transaction_operations_max``."""
+"""The limit on the total size of a txn, including its nested txns, as a multiple of the option
+``transaction_operations_max``. The size is the number of compares and operations.
+"""
 
 
 class Admission:

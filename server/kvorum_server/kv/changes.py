@@ -51,11 +51,10 @@ class Changes:
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
-        """The oldest revision that a running watch may still need to deliver. A watch that is
-        further behind fails.
+        """The oldest revision whose events are still available to running watches. A watch that
+        needs an older revision fails.
 
-        It is set to the compacted revision plus one each time the buffered events have been
-        delivered.
+        After a compaction, :meth:`listen` advances it to the compacted revision plus one.
         """
 
     @property

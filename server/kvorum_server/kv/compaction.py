@@ -36,14 +36,17 @@ from kvorum_server.storage.rows import (
 )
 
 EVENT_BYTES = 4 * KIB
-"""The number of bytes that count as one extra event when compacted history is deleted.
+"""The number of bytes whose deletion costs as much as the deletion of one watch event.
 
-The deletion runs in batches with a limited number of events, so this also limits the bytes in a
-batch. With default options, a node can delete 160 MiB per second, which is more than it can write.
+Compacted history is deleted in batches of limited cost, so large values make a batch shorter. With
+default options, a node can delete 160 MiB per second, which is more than it can write.
 """
 
 SAMPLES = 16
-"""The number of (time, revision) samples kept per ``history_age_ms``, to estimate revision ages."""
+"""The number of (time, revision) samples that are spread over a period of ``history_age_ms``.
+
+The samples are used to estimate the age of a revision.
+"""
 
 SLACK = 10
 """The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""

@@ -28,7 +28,10 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
 FORGET_STEP_MS = 1000
-"""Old transaction outcomes are deleted in batches that span at most this many milliseconds."""
+"""How long (ms) an expired transaction outcome may remain stored before its deletion is due.
+
+The delay lets one command delete many outcomes.
+"""
 
 SKIP_UNSETTLED_LEVEL = 5
 
@@ -61,12 +64,14 @@ class Decisions:
         self._prefix = table_prefix(space, Table.DECIDED)
         self._end = table_end(space, Table.DECIDED)
         self.unsettled = self._load()
-        """Records with unfinished participants, by transaction number."""
+        """The commit and abort decisions that some participating Raft group has not applied yet,
+        keyed by the transaction's unique id.
+        """
         self._oldest_completed = 0
-        """A lower bound (ms) for the commit deadlines of the completed transactions whose outcomes
-        are still stored.
+        """A lower bound (ms) on ``not_after`` in the stored records of completed transactions.
 
-        The leader uses it to skip the search for expired outcomes while none can exist.
+        ``not_after`` is the time by which a transaction had to commit. A record expires one
+        retention period later, so the leader need not search for expired records before then.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:

@@ -1,9 +1,11 @@
-"""Conversion between the rows of a partition and the contents of a backup file.
+"""Conversion between the stored data of a partition and the contents of a backup file.
 
-A backup reads the leases and the *current* rows from an engine snapshot, in batches, and encodes
-them in the file format. A restore creates the rows of a new group: current rows with their original
-revisions and versions, and a meta row. Sessions, old versions and events are omitted, because
-commands sent to the old cluster do not apply to the new one.
+A backup reads the leases and the current version of each key from a storage snapshot, in batches. A
+restore writes them into a new Raft group, with their original revisions and version counters. It
+also writes the group's metadata, such as its current revision.
+
+A backup contains no old versions and no watch events. It contains no client sessions either,
+because commands sent to the old cluster do not apply to the new one.
 """
 
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -42,7 +44,10 @@ LEASE_OWNERS_LEVEL = 5
 """The first feature level at which a backup stores the owners of leases."""
 
 COUNTER_MAX = 1 << 52
-"""Upper bound for a plausible revision, index, term or time. It leaves space for further growth."""
+"""The largest revision, log index, term or time that a restore accepts from a backup file.
+
+It is far below the 64-bit limit, so that the restored counters cannot overflow later.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,9 +35,9 @@ from kvorum_server.storage.rows import (
 )
 
 POINTER_ROWS = 16
-"""The number of rows that a scan counts, toward its limit per step, for fetching one old value.
+"""The cost of fetching one old value during a range scan, measured in scanned rows.
 
-The value is stored with other watch events in a row of up to 64 KiB, so the fetch is expensive.
+The fetch is expensive because it reads a block of up to 64 KiB that contains the value.
 """
 
 
@@ -49,10 +49,11 @@ AFTER_REVISIONS = b"\xff"
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""The type of a callback that finds a write of the current log entry that is not in storage yet.
+"""A callback that returns a value, with its metadata, that the current log entry has written but
+that is not in storage yet.
 
-Its arguments are the index of the in-memory block of events that holds the write, the key and the
-revision. It returns the encoded value and metadata.
+Its arguments are (chunk, key, revision). The chunk number comes from the key's history row, and
+identifies the buffer that holds the value (see ``rows``).
 """
 
 

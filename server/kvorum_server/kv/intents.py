@@ -1,7 +1,7 @@
-"""Validation of a transaction's reads in one group, and preparation and execution of its writes.
+"""Validates a transaction's reads in one Raft group, and prepares and applies its writes.
 
-An *intent* is a put or delete that can no longer be rejected. Its key is locked, so no other write
-can interfere before it is applied.
+Preparing turns each write into an *intent*: a put or delete that has passed all checks, so that it
+cannot fail at commit. Its key is locked, so no other write can interfere before it is applied.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, Operation, Put, TransactionPart

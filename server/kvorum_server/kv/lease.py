@@ -136,7 +136,11 @@ class LeaseTable:
         self.stamp = 0
         """The timestamp (ms) that the leader gave the Raft log entry being applied."""
         self.user = 0
-        """Number of the user whose command is being applied; 0 = may access every lease."""
+        """The id of the user whose command is being applied.
+
+        It is 0 if the command has no user, for example because auth is disabled. Such a command may
+        access every lease.
+        """
         self.user_leases_max = 0
         """The maximum number of leases for the user who sent the command being applied; 0 = no
         limit.

@@ -6,13 +6,14 @@ with two kinds of entries: reservations and waiters.
 
 A *reservation* is a request for priority on a set of keys. A backup makes one, and so does a
 transaction that has failed several times. It is identified by an id called a *ticket*. At first a
-reservation delays only later reservations. Its client then sends a request to *activate* it. From
-then on, new locks and writes on its keys must wait too.
+reservation delays only later reservations. The client *activates* it once the client is first in
+the queues of all Raft groups that it needs. From then on, new locks and writes on its keys must
+wait too.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
-waiter. If the request was blocked by an actual lock, and not just by another queue entry, new locks
-on those keys must wait too.
+waiter. A waiter that was blocked by a lock also delays new locks on its keys. A waiter that was
+blocked only by another queue entry does not.
 
 Waiters and reservations thus take turns, so clients that cannot make reservations also make
 progress.
@@ -23,7 +24,8 @@ the result of a log entry. Instead, the leader sets ``Submission.must_yield`` on
 wait, before it appends the command to the log.
 
 All times are in milliseconds, on the clock that timestamps the Raft log entries. Below feature
-level 5 (the cluster-wide format version) there are no reservations, and only reads become waiters.
+level 5 (the cluster-wide format version) there are no reservations. A rejected read still becomes a
+waiter there, but a rejected write does not.
 """
 
 from collections.abc import Iterable
@@ -49,9 +51,10 @@ Between these bounds, the time is normally twice the longest interval between th
 """
 
 TURN_ATTEMPTS_MAX = 8
-"""How many times a request at the front of the lock queue may be retried without completing.
+"""The maximum number of retries during which a client's request keeps its position at the front of
+the queue for locked keys.
 
-After that it loses its position, so that it does not block the transactions behind it forever.
+The limit prevents a request that keeps failing from blocking the others forever.
 """
 
 WRITE_DELAY_MS_MAX = 2000
@@ -71,10 +74,10 @@ A blocked request that does not fit is not queued. Its client can still retry it
 PRUNE_INTERVAL_MS = 100
 
 Name = bytes | Footprint
-"""The identifier of a lock queue entry.
+"""The key of an entry in the queue of requests that wait for locked keys.
 
-For a transaction that has reserved keys in advance, it is the id of that reservation. For a blocked
-request, it is the set of keys that the request reads and writes.
+It is either the id of a transaction's reservation, or the ``Footprint`` (keys read and written) of
+a blocked request. Blocked requests with equal footprints share one entry.
 """
 
 
@@ -103,17 +106,18 @@ class QueueEntry:
     has_yielded: bool = False
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The id of the last transaction that the queued request tried to prepare, or empty.
+    """The id of the latest transaction that this queued request tried to prepare for commit, or
+    empty. Each retry is a new transaction.
 
     This queue entry is removed when that transaction commits.
     """
 
     # Reservations only.
     first_rank: int = 0
-    """The position in the lock queue that this reservation of keys received once no conflicting
-    reservation was ahead of it. It is 0 until then.
+    """A sequence number that records when this reservation reached the front of the lock queue, or
+    0 if it has not yet.
 
-    Requests that were queued before that moment get the keys first.
+    The reservation must still wait for conflicting requests with a lower sequence number.
     """
     activated_at: int = 0
     barrier: int | None = None

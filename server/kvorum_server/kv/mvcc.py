@@ -1,7 +1,9 @@
-"""Writes to the multi-version map. Every change has a revision, and old versions are kept.
+"""Writes to the multi-version key-value store. Every change has a revision, and old versions are
+kept.
 
-A write updates three tables (see ``rows``). *current* gets the new version, *history* gets a
-pointer to the replaced version, and the entry's *event* row gets the change with the new value.
+A write updates three tables (see ``rows``). The *current* table gets the new version. The *history*
+table gets a pointer to the replaced version. The *event* table records the change for watches.
+
 Reads of the current state never touch old versions, so they cost one lookup however often a key was
 overwritten.
 """
@@ -45,7 +47,7 @@ from kvorum_server.storage.rows import (
 )
 
 NOT_CACHED = b""
-"""Sentinel for a cache miss. A real row is never empty."""
+"""The sentinel for a cache miss. It is the empty byte string, which is never a valid row."""
 
 FIRST_KEY = b"\x01"
 """The first user key. Lower keys are reserved for the client library's locks and queues."""

@@ -1,4 +1,4 @@
-"""Single operations on the map, run either alone or inside a txn.
+"""Basic operations on a Raft group's key-value store, such as put and delete, alone or in a txn.
 
 Each operation fills in a Result, or raises Rejection before it has changed anything. The revision
 in a result is the group's revision after the command; all writes of a txn share one revision.
@@ -34,7 +34,9 @@ INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
 DELETE_STEP_LEVEL = 5
-"""The first feature level at which ``DELETE_STEP_BYTES`` applies."""
+"""The first feature level (cluster-wide format version) at which a large range deletion stops after
+``DELETE_STEP_BYTES`` bytes, and the client must request the rest.
+"""
 
 DELETE_STEP_BYTES = 8 * MIB
 """The total size of values, in bytes, after which one range deletion command stops deleting.

@@ -1,12 +1,15 @@
 """Request ids: exactly-once execution without a session.
 
 Sessions suit long-lived clients. A client that sends a single request, in any language and through
-any node, attaches a ``RequestId`` instead. The group stores the id with the result, including
+any node, attaches a ``RequestId`` instead. The Raft group stores the id with the result, including
 errors. Only LOCKED is not stored, because the client should retry it.
 
-Log time is divided into periods of ``request_id_retention_ms``. An id is looked up in the current
-and the previous period, so it is retained for between one and two periods. Each entry deletes a
-bounded number of older rows. Only the total size is kept in memory.
+Time, as given by the timestamps of Raft log entries, is divided into periods of
+``request_id_retention_ms``. An id is looked up in the current and the previous period, so it is
+retained for between one and two periods. Applying a log entry also deletes a bounded number of
+expired ids.
+
+The ids and results are in the storage engine. Only their total size is kept in memory.
 """
 
 from kvorum_proto.command_pb2 import ErrorCode, RequestId, Result, Submission

@@ -21,7 +21,8 @@ the key of its rows and their value. ``*`` marks a repeated part, and ``?`` an o
 Terms in this list:
 
 * An *escaped key* is a user's key, encoded so that a suffix does not change its sort order.
-* An *entry* is a Raft log entry, and a *stamp* is its timestamp in milliseconds.
+* An *entry* is a Raft log entry, and a *stamp* is its timestamp in milliseconds. *Last revision*
+  is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
@@ -30,6 +31,11 @@ Terms in this list:
   ``large_values``).
 * An *owner* is the id of the user that created a session or lease. It is absent if there was no
   authenticated user.
+* *acknowledged_below* is the sequence number below which a session's client has received all
+  results.
+* A *digest* is a hash of a command. It detects the reuse of a request id for a different command.
+* ``Prepare``, ``Phase`` and ``MetaRow`` are the types that hold a prepared transaction, the
+  progress of a three-phase commit, and the partition's metadata.
 * A lease is *ending* if it has expired or was revoked. It is *private* if the server created it for
   a single put with a TTL.
 * A *period* is a stamp divided by ``request_id_retention_ms``.
@@ -38,7 +44,7 @@ Terms in this list:
 * The *cleanup cursor* records how far compacted history has been deleted.
 
 The events of one entry are packed into one or more rows, called *chunks*. A current row and its
-event contain the same version, encoded once. A delete creates an event with version counter 0 and
+event contain identical copies of the version. A delete creates an event with version counter 0 and
 no value.
 
 A value is stored at most twice: as the current version and in its event. When the value is
@@ -101,11 +107,10 @@ entry wrote, and the row's number among those rows.
 REVISION = struct.Struct(">q")
 
 POINTER = struct.Struct(">BqHI")
-"""The layout of a reference from a key's history to an old value, which is stored in the watch
-event that wrote it.
+"""The binary layout of a history row that refers to an old value instead of containing it.
 
-The fields are the tag ``HistoryKind.POINTER``, the revision that replaced the value, and the row
-number and byte offset of the event.
+The fields are the tag ``HistoryKind.POINTER``, the revision that replaced the value, and the
+value's location in the event table (chunk number and byte offset).
 """
 
 SESSION_KEY = struct.Struct(">QQ")
@@ -163,8 +168,8 @@ The period is the timestamp of the request's Raft log entry, divided by ``reques
 """
 
 REQUEST_BYTES = struct.Struct(">Q")
-"""The layout of a stored counter: the total size in bytes of the request ids and results that are
-kept to deduplicate retries.
+"""The ``struct`` format of one stored integer. That integer is the number of bytes used by the
+request ids and results that are kept to deduplicate retries.
 """
 
 REVISION_MAX = 2**63 - 1

@@ -175,7 +175,11 @@ class SessionTable:
         self._index = 0
         self._stamp = 0
         self.user = 0
-        """Number of the user whose command is being applied; 0 = may use every session."""
+        """The id of the user whose command is being applied.
+
+        It is 0 if the command has no user, for example because auth is disabled. Such a command may
+        use every session.
+        """
         self._touched: dict[int, Session] = {}
         self._sessions: OrderedDict[int, Session] = self._load()
         self.owners = _owners_of(self._sessions)

@@ -1,13 +1,16 @@
 """Three-phase commit, in which any participant can complete a transaction (Skeen, 1981).
 
-All participants prepare. Then all *pre-commit*, which records that all have prepared. The key rule
-is: **a transaction commits only after all participants have pre-committed.** A group that has only
-prepared may therefore *drop* (abort) the transaction on its own. A group that has pre-committed may
-not; it asks the others to pre-commit. If they all do, the transaction commits. If one has dropped
-it, all drop it.
+The participants are Raft groups. First, all of them prepare. Then all *pre-commit*, which records
+that all have prepared. The key rule is: **a transaction commits only after all participants have
+pre-committed.**
 
-The group that decides to commit or abort notifies all other participants. It keeps the outcome
-until they have applied it (see ``decisions.py``), so they need not keep it themselves.
+If a transaction stalls, for example because its client crashed, the participants complete it. A
+participant that has only prepared may *drop* (abort) it on its own. A participant that has
+pre-committed must ask the others to pre-commit. If they all do, the transaction commits. If one has
+dropped it, all drop it.
+
+Whichever participant reaches the decision notifies the others. It stores the outcome until they
+have all applied it (see ``decisions.py``), so the others need not store it.
 """
 
 from collections.abc import Container, Iterator
@@ -49,7 +52,10 @@ class InDoubt:
 
     group: GroupId
     pending: set[GroupId]
-    """The Raft groups that have not yet replied that they know of no commit of the transaction."""
+    """The Raft groups that must still confirm that they did not commit the transaction.
+
+    The transaction is aborted when this set becomes empty.
+    """
 
     def conclusion(self, phase: Phase) -> Submission | None:
         """Return a command that aborts the transaction, if all queried Raft groups have replied

@@ -110,7 +110,9 @@ class Transactions:
         self._prepared_prefix = table_prefix(space, Table.PREPARED)
         self.queue = LockQueue(locks, config)
         self.must_yield = False
-        """Whether the command being applied must give way to an earlier blocked request."""
+        """Whether the command being applied must be rejected with LOCKED, because an earlier
+        request is waiting for the same keys.
+        """
         self.stamp = 0
         """The timestamp (ms) that the leader gave the Raft log entry being applied."""
         self.level = 0

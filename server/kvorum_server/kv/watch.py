@@ -1,10 +1,14 @@
-"""The watches of a group. Each receives every change in its range, once and in order.
+"""The watches of one Raft group. Each receives every change in its key range, once and in order.
 
-A watch has a *position* in the group's history: the first event that it has not received. Watches
-at the same position form a *watch group*, which shares an index and reads events once. When a watch
-group reaches the position of another, the two merge. A watch that starts in the past, reconnects or
-was paused simply advances until it merges with the others. There is no handover between historical
-and live events, so none can be lost or duplicated; only their source differs (see ``changes``).
+A watch has a *position* in the history of changes: the first event that it has not received.
+Watches at the same position form a *watch group*. A watch group reads each event once, and looks up
+which of its watches cover the event's key.
+
+When a watch group reaches the position of another, the two merge. A watch that starts in the past,
+reconnects or was paused simply advances until it merges with the others.
+
+Old events are read from storage and new ones from memory (see ``changes``), but the same code
+delivers both. No event can therefore be lost or duplicated when a watch catches up.
 """
 
 from bisect import bisect_left, insort
@@ -20,7 +24,9 @@ from kvorum_server.kv.watch_index import WatchIndex
 NOWHERE: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
-"""Delivering this many bytes to a watch costs one unit of work, like examining one event."""
+"""The number of delivered bytes that count as much as one event toward the work limit of
+``GroupWatches.advance``.
+"""
 
 JOINED_BYTES_MAX = 512 * 1024
 """Maximum size of a batch of events for one watch."""
@@ -47,8 +53,8 @@ class GroupWatch:
     position: Position
     """Where a paused watch resumes. While it is active, its ``WatchGroup`` has the position."""
     began_at: Position = (0, 0)
-    """The end of the event history when this watch was created, as (revision, index within the
-    revision). It is (0, 0) if the client gave a start revision.
+    """The position of the next future event at the time this watch was created, as (revision, index
+    within the revision). It is (0, 0) if the client gave a start revision.
     """
     watch_group: "WatchGroup | None" = None
     includes_compacted: bool = False
@@ -202,8 +208,10 @@ class GroupWatches:
         self.members: dict[GroupWatch, None] = {}
         self._watch_groups: dict[Position, WatchGroup] = {}
         self._positions: list[Position] = []
-        """The keys of ``_watch_groups`` in ascending order. Each is the (revision, index within the
-        revision) of an event that some active watches need next.
+        """The distinct positions of the active watches, in ascending order.
+
+        A position is the (revision, index within the revision) of the next event that a watch
+        needs.
         """
         self._queued: list[tuple[GroupWatch, bytes]] = []
 
