@@ -33,7 +33,7 @@ REVOCATION_FIRST_LEVEL = 5
 """The first feature level at which certificates can be revoked."""
 KEY_ROTATION_LEVEL = 5
 """The first feature level at which the key that signs tokens can be rotated."""
-RISING_VERSIONS_LEVEL = 5
+MONOTONIC_VERSIONS_LEVEL = 5
 """The first feature level (the cluster's data format version) at which a user's password version
 always increases.
 
@@ -185,7 +185,7 @@ class AccountTable:
             check_password(command.password)
             user.password.CopyFrom(command.password)
         # A restored cluster keeps the versions, but its log indexes start again.
-        lowest = user.password_version + 1 if level >= RISING_VERSIONS_LEVEL else 0
+        lowest = user.password_version + 1 if level >= MONOTONIC_VERSIONS_LEVEL else 0
         user.password_version = max(index, lowest)
         self.users = {**self.users, user.name: user}
 
@@ -351,8 +351,8 @@ def _merge_grants(
 
 def _administrators(users: Iterable[User], roles: dict[str, Role]) -> list[User]:
     """Return the users that may manage users and roles (the ``users`` capability)."""
-    managing = {role.name for role in roles.values() if "users" in role.capabilities}
-    return [user for user in users if managing.intersection(user.roles)]
+    admin_roles = {role.name for role in roles.values() if "users" in role.capabilities}
+    return [user for user in users if admin_roles.intersection(user.roles)]
 
 
 def _without(user: User, role: str) -> User:

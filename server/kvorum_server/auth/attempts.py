@@ -8,9 +8,9 @@ from ipaddress import IPv6Address
 
 FAILURES_MAX = 10
 """The number of failed logins that one client address may make in quick succession. After that, the
-address gets one attempt every SECONDS_EACH seconds.
+address gets one attempt every SECONDS_PER_FAILURE seconds.
 """
-SECONDS_EACH = 6.0
+SECONDS_PER_FAILURE = 6.0
 ADDRESSES_MAX = 10_000
 
 
@@ -31,15 +31,15 @@ class Attempts:
         self._expires_at: dict[str, float] = {}
         """Maps each client address to the time at which its count of failed logins is back at zero.
 
-        Each failed login postpones that time by SECONDS_EACH seconds.
+        Each failed login postpones that time by SECONDS_PER_FAILURE seconds.
         """
 
     def wait_seconds(self, address: str, now: float) -> float:
         """Return the seconds that the client at `address` must wait before it can try to log in
         again.
         """
-        over = self._expires_at.get(source_of(address), now) - now
-        return max(0.0, over - (FAILURES_MAX - 1) * SECONDS_EACH)
+        remaining = self._expires_at.get(source_of(address), now) - now
+        return max(0.0, remaining - (FAILURES_MAX - 1) * SECONDS_PER_FAILURE)
 
     def failed(self, address: str, now: float) -> None:
         """Record a wrong password from `address`."""
@@ -47,8 +47,8 @@ class Attempts:
             self._expires_at = {one: at for one, at in self._expires_at.items() if at > now}
             if len(self._expires_at) >= ADDRESSES_MAX:  # still full: reset to bound memory
                 self._expires_at.clear()
-        counted = source_of(address)
-        self._expires_at[counted] = max(now, self._expires_at.get(counted, now)) + SECONDS_EACH
+        source = source_of(address)
+        self._expires_at[source] = max(now, self._expires_at.get(source, now)) + SECONDS_PER_FAILURE
 
 
 def source_of(address: str) -> str:

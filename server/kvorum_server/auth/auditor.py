@@ -61,16 +61,16 @@ class Auditor:
     def __init__(self, prefixes: Sequence[bytes], *, is_on: bool) -> None:
         self.is_on = is_on
         self._prefixes = tuple(prefixes)
-        self._acts: list[AuditRecord] = []
+        self._records: list[AuditRecord] = []
         self._dropped = 0
 
     def take(self) -> list[AuditRecord]:
         """Return and clear the audit records collected since the last call."""
-        acts, self._acts = self._acts, []
+        records, self._records = self._records, []
         if self._dropped:
-            acts.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))
+            records.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))
             self._dropped = 0
-        return acts
+        return records
 
     def denied(
         self,
@@ -83,7 +83,7 @@ class Auditor:
         if self.is_on:
             what, about = described(request, None, self._prefixes)
             user = 0 if identity is None else identity.number
-            self._note(
+            self._record(
                 AuditRecord(connection, user, what, about, "refused", error.message, request.origin)
             )
 
@@ -113,7 +113,7 @@ class Auditor:
             if what == "compact":
                 about["group"] = group
             user = submission.principal
-            self._note(
+            self._record(
                 AuditRecord(
                     connection, user, what, about, outcome, error.message, submission.origin
                 )
@@ -133,9 +133,9 @@ class Auditor:
             return True  # another participant may have prepared an audited write
         return any(_overlaps(key, end, self._prefixes) for key, end in written(submission, result))
 
-    def _note(self, act: AuditRecord) -> None:
-        if len(self._acts) < RECORDS_MAX:
-            self._acts.append(act)
+    def _record(self, record: AuditRecord) -> None:
+        if len(self._records) < RECORDS_MAX:
+            self._records.append(record)
         else:
             self._dropped += 1
 
@@ -173,25 +173,25 @@ def written(
 
     For a txn with a `result`, only the branch that ran is included.
     """
-    is_alone = isinstance(command, Submission)
-    arm = command.WhichOneof("command" if is_alone else "operation")
+    is_top_level = isinstance(command, Submission)
+    arm = command.WhichOneof("command" if is_top_level else "operation")
     if arm in ("put", "delete", "increment"):
         yield getattr(command, arm).key, b""
     elif arm == "delete_range":
         yield command.delete_range.key, command.delete_range.range_end
     elif arm == "txn":
-        yield from _written_by(command.txn, result)
+        yield from _ranges_written_by(command.txn, result)
     elif isinstance(command, Submission) and arm in ("prepare", "decide"):
         for operation in getattr(command, arm).part.writes:
             yield from written(operation)
 
 
-def _written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]]:
+def _ranges_written_by(txn: Txn, result: Result | None) -> Iterator[tuple[bytes, bytes]]:
     if result is not None and result.HasField("txn"):
-        ran = txn.success if result.txn.succeeded else txn.failure
+        executed = txn.success if result.txn.succeeded else txn.failure
         # A duplicate gets the first result for its sequence number, even if its operations differ.
-        if len(ran) == len(result.txn.results):
-            for operation, answer in zip(ran, result.txn.results, strict=True):
+        if len(executed) == len(result.txn.results):
+            for operation, answer in zip(executed, result.txn.results, strict=True):
                 yield from written(operation, answer)
             return
     for branch in (txn.success, txn.failure):

@@ -27,7 +27,7 @@ WIRE_VERSION = 1
 CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
 FRAME_BYTES_MAX = 1024 * 1024
 
-CONGESTED_PART = 4
+CONGESTION_DIVISOR = 4
 """A client is congested when its outbox exceeds its limit divided by this number."""
 
 CALLERS_KEPT = 1000
@@ -78,7 +78,7 @@ class ClientStreams:
         self.hello = hello
         self.replies = ReplyBudget(
             bytes_max=config.replies_bytes_max,
-            connection_bytes_max=config.client_outbox_bytes_max // CONGESTED_PART,
+            connection_bytes_max=config.client_outbox_bytes_max // CONGESTION_DIVISOR,
         )
         """The memory budget for unsent replies to ordinary gRPC calls.
 
@@ -92,7 +92,7 @@ class ClientStreams:
         """
         self._by_user: Counter[int | None] = Counter()
         self._callers: dict[int, RemoteCaller] = {}
-        self._left: deque[int] = deque()
+        self._disconnected: deque[int] = deque()
         self._expiries: dict[int, tuple[int, Callable[[], None]]] = {}
         self._next_expiry = NEVER
 
@@ -183,9 +183,9 @@ class ClientStreams:
             if not self._by_user[user]:
                 del self._by_user[user]
         self._expiries.pop(number, None)
-        self._left.append(number)
-        if len(self._left) > CALLERS_KEPT:
-            del self._callers[self._left.popleft()]
+        self._disconnected.append(number)
+        if len(self._disconnected) > CALLERS_KEPT:
+            del self._callers[self._disconnected.popleft()]
         self.post(Disconnected(number))
 
     def check_hello(self, frame: ClientFrame | WatchFrame) -> None:

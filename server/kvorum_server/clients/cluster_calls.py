@@ -76,5 +76,5 @@ class ClusterCalls:
             )
         self._post(StateCheckRequested())
         groups = self._status(StatusRequest()).groups
-        led = [group.group for group in groups if group.role == "leader"]
-        return CompareResponse(groups=led).SerializeToString()
+        leader_groups = [group.group for group in groups if group.role == "leader"]
+        return CompareResponse(groups=leader_groups).SerializeToString()

@@ -64,7 +64,7 @@ class FairShareLimiter:
     def __init__(self, *, requests_max: int, bytes_max: int) -> None:
         self._requests_max = requests_max
         self._bytes_max = bytes_max
-        self._holdings: dict[Connection, InFlight] = {}
+        self._usage_by_connection: dict[Connection, InFlight] = {}
         self._total = InFlight()
         self._rejected = InFlight()
 
@@ -77,10 +77,10 @@ class FairShareLimiter:
         has_capacity = self._has_urgent_capacity if urgent else self._has_capacity
         if not has_capacity(connection, requests, size_bytes):
             return False
-        holding = self._holdings.get(connection)
-        if holding is None:
-            holding = self._holdings[connection] = InFlight()
-        for one in (holding, self._total):
+        usage = self._usage_by_connection.get(connection)
+        if usage is None:
+            usage = self._usage_by_connection[connection] = InFlight()
+        for one in (usage, self._total):
             one.requests += requests
             one.size_bytes += size_bytes
         return True
@@ -93,11 +93,11 @@ class FairShareLimiter:
             return False
         if total.size_bytes + size_bytes > self._bytes_max:
             return False
-        held = self._holdings.get(connection) or InFlight()
-        sharers = len(self._holdings) + 1
+        held = self._usage_by_connection.get(connection) or InFlight()
+        share_count = len(self._usage_by_connection) + 1
         return (
-            held.requests + requests <= self._requests_max // sharers
-            and held.size_bytes + size_bytes <= self._bytes_max // sharers
+            held.requests + requests <= self._requests_max // share_count
+            and held.size_bytes + size_bytes <= self._bytes_max // share_count
         )
 
     def _has_urgent_capacity(self, connection: Connection, requests: int, size_bytes: int) -> bool:
@@ -114,14 +114,14 @@ class FairShareLimiter:
         """Record that some in-flight requests of `connection` were answered; `requests` is their
         number. Do nothing if :meth:`forget` has already removed the connection.
         """
-        holding = self._holdings.get(connection)
-        if holding is None:
+        usage = self._usage_by_connection.get(connection)
+        if usage is None:
             return
-        before = holding.size_bytes
-        holding.shrink(requests)
-        if holding.requests == 0:
-            del self._holdings[connection]
-        self._release(requests, before - holding.size_bytes)
+        before = usage.size_bytes
+        usage.shrink(requests)
+        if usage.requests == 0:
+            del self._usage_by_connection[connection]
+        self._release(requests, before - usage.size_bytes)
         if self._rejected.requests:
             self._rejected.shrink(min(requests, self._rejected.requests))
 
@@ -129,14 +129,14 @@ class FairShareLimiter:
         """Stop counting the requests of the closed `connection` towards the limit on requests in
         flight.
         """
-        holding = self._holdings.pop(connection, None)
-        if holding is not None:
-            self._release(holding.requests, holding.size_bytes)
+        usage = self._usage_by_connection.pop(connection, None)
+        if usage is not None:
+            self._release(usage.requests, usage.size_bytes)
 
     def _release(self, requests: int, size_bytes: int) -> None:
         self._total.requests -= requests
         self._total.size_bytes -= size_bytes
-        if not self._holdings:
+        if not self._usage_by_connection:
             assert self._total.requests == self._total.size_bytes == 0, (
                 "totals must be zero when idle"
             )
@@ -164,5 +164,5 @@ class FairShareLimiter:
 
     def held(self, connection: Connection) -> int:
         """Return the number of requests in flight on `connection`."""
-        holding = self._holdings.get(connection)
-        return 0 if holding is None else holding.requests
+        usage = self._usage_by_connection.get(connection)
+        return 0 if usage is None else usage.requests

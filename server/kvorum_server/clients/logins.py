@@ -106,7 +106,7 @@ class Logins:
             name, method = self._user_of(caller) if enabled else await self._preview(parsed, caller)
         except LoginRejected as rejection:
             user = parsed.login.user or caller.names.user
-            self._audit(user, caller, "refused", str(rejection), act="whoami")
+            self._audit(user, caller, "refused", str(rejection), action="whoami")
             await context.abort(rejection.status, str(rejection))
         roles = [RESCUE_ROLE] if method == "token" else self._access.roles_of(name)
         response = WhoAmIResponse(auth_enabled=enabled, user=name, method=method, roles=roles)
@@ -146,8 +146,8 @@ class Logins:
             return identity.name, "password"
         name = caller.names.user
         # A token takes precedence over the certificate, and none survives enabling auth.
-        is_proved = name and (not caller.token or claimed_user(caller.token) == name)
-        return (name, "certificate") if is_proved else ("", "")
+        is_verified = name and (not caller.token or claimed_user(caller.token) == name)
+        return (name, "certificate") if is_verified else ("", "")
 
     def issue(self, identity: Identity) -> str:
         """Return a signed login token for a user who is already authenticated. Raise LoginRejected
@@ -184,12 +184,12 @@ class Logins:
         return identity
 
     def _audit(
-        self, name: str, caller: RemoteCaller, outcome: str, reason: str = "", act: str = "login"
+        self, name: str, caller: RemoteCaller, outcome: str, reason: str = "", action: str = "login"
     ) -> None:
         self._write_audit(
             user=shorten(name),
             address=caller.address,
-            act=act,
+            act=action,
             about={},
             outcome=outcome,
             reason=reason,
@@ -296,9 +296,9 @@ class Logins:
             return False
         if self._dummy_hash is None:
             self._dummy_hash = await asyncio.to_thread(hash_password, secrets.token_hex())
-        has_one = user is not None and user.HasField("password")
-        known = user.password if user is not None and has_one else self._dummy_hash
-        return await asyncio.to_thread(verify_password, password, known) and has_one
+        has_password = user is not None and user.HasField("password")
+        known = user.password if user is not None and has_password else self._dummy_hash
+        return await asyncio.to_thread(verify_password, password, known) and has_password
 
 
 def check_encrypted(caller: RemoteCaller) -> None:

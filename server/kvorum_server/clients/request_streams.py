@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, Inquiry, Proposal, ServerFrame
 from kvorum_server.clients.client_streams import (
-    CONGESTED_PART,
+    CONGESTION_DIVISOR,
     FRAME_BYTES_MAX,
     BadFrame,
     ClientStream,
@@ -85,7 +85,7 @@ class RequestStream(ClientStream[Reply]):
             self.is_cut_off = True
             self.close()
         else:
-            self.check_backlog(self.bytes_max // CONGESTED_PART)
+            self.check_backlog(self.bytes_max // CONGESTION_DIVISOR)
         if self._is_half_closed:
             self._close_when_answered()
 

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from kvorum_proto.kv_pb2 import EncodedWatchedFrame, EncodedWatchEvents, WatchCreate, WatchFrame
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.client_streams import (
-    CONGESTED_PART,
+    CONGESTION_DIVISOR,
     FRAME_BYTES_MAX,
     BadFrame,
     ClientStream,
@@ -169,7 +169,7 @@ class WatchStreams:
         if stream is not None:
             stream.put(watched, sum(len(events) + OVERHEAD_BYTES for _, events in watched.events))
             part = self._streams.config.replies_bytes_max // len(self._open)
-            stream.check_backlog(min(stream.bytes_max // CONGESTED_PART, part))
+            stream.check_backlog(min(stream.bytes_max // CONGESTION_DIVISOR, part))
         elif (deliver := self._subscribers.get(watched.connection)) is not None:
             deliver(watched)
 

@@ -201,7 +201,7 @@ class ConsensusCore:
         if isinstance(message, PreVoteRequest):
             self.voter.handle_pre_vote(source, message)
             return
-        if isinstance(message, VoteRequest) and self.voter.disregards(message):
+        if isinstance(message, VoteRequest) and self.voter.should_ignore(message):
             return
         if message.term > self.term and not _is_granted_pre_vote(message):
             from_leader = isinstance(message, (AppendRequest, HeartbeatRequest))
@@ -394,7 +394,7 @@ class ConsensusCore:
         self._applied = self._delivered = meta.index
         self.rebuilding = False
         if isinstance(self.state, Leader):
-            self.state.has_state_again()
+            self.state.on_state_restored()
         return True
 
     def snapshot_failed(self, target: ReplicaId) -> None:

@@ -87,7 +87,7 @@ class Voter:
         core.send(source, response)
         if granted and self._yields_to(source, request):
             core.become_follower(core.term, None, f"yields to {source}")
-        elif not granted and self._can_win_over(request):
+        elif not granted and self._should_restart_pre_vote(request):
             # `source` may have rejected this replica's earlier request because `source` was still
             # connected to the leader then. Request its vote again, so that the group need not wait
             # for an election timeout. This cannot loop: only the replica with the more up-to-date
@@ -111,7 +111,7 @@ class Voter:
         core.elapsed = 0
         core.send_after_sync(source, self.elections.vote(core.log, core.term))
 
-    def disregards(self, request: VoteRequest) -> bool:
+    def should_ignore(self, request: VoteRequest) -> bool:
         """Return whether to ignore the vote request `request`, because this replica's current
         leader is still active.
         """
@@ -168,7 +168,7 @@ class Voter:
         ours = (log.last_term, log.last_index, core.replica)
         return (request.last_term, request.last_index, source) > ours
 
-    def _can_win_over(self, request: PreVoteRequest) -> bool:
+    def _should_restart_pre_vote(self, request: PreVoteRequest) -> bool:
         """Return whether this replica should restart its own pre-vote after rejecting `request`,
         another candidate's pre-vote request.
 

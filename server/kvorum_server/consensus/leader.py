@@ -93,7 +93,7 @@ class Leader:
         core = self.core
         if self.transferee is not None and core.ticks >= self._transfer_ends_at:
             self.transferee = None
-        if self.transferee is None and core.rebuilding and not self._finds_successor():
+        if self.transferee is None and core.rebuilding and not self._try_transfer_leadership():
             core.step_down("has no state and found no successor")
             return True
         every = self.heartbeat_interval
@@ -174,17 +174,17 @@ class Leader:
         last = self.core.log.last_index
         return all(progress.matched == last for progress in self.followers.values())
 
-    def _finds_successor(self) -> bool:
+    def _try_transfer_leadership(self) -> bool:
         """Try to transfer leadership to another voter, because this leader has lost its state
         machine data. Return False if this leader should give up and step down.
         """
         core = self.core
         timeout = core.config.election_ticks_max
         waited = core.ticks - self._began_at
-        able = [(self.followers[one].matched, one) for one in self.health.with_state()]
+        candidates = [(self.followers[one].matched, one) for one in self.health.with_state()]
         if waited < STUCK_TIMEOUTS * timeout:
             # Prefer the most up-to-date voter whose state machine is intact.
-            for _, replica in sorted(able, reverse=True):
+            for _, replica in sorted(candidates, reverse=True):
                 if self.transfer(replica):
                     return True
         # No transfer has started. Keep trying during the first election timeout of this term.
@@ -216,8 +216,8 @@ class Leader:
             return ProposeRejection.TRANSFERRING
         config = self.core.config
         # Uncommitted entries cannot be compacted, so they must never make the log too long.
-        too_much = self.uncommitted_bytes > min(config.log_inflight_bytes_max, config.log_bytes_max)
-        if too_much or self.core.log_is_overlong:
+        is_full = self.uncommitted_bytes > min(config.log_inflight_bytes_max, config.log_bytes_max)
+        if is_full or self.core.log_is_overlong:
             return ProposeRejection.LOG_FULL
         return self._append(kind, stamp, level, payload)
 
@@ -258,7 +258,7 @@ class Leader:
         self._hand_over(progress)
         return True
 
-    def has_state_again(self) -> None:
+    def on_state_restored(self) -> None:
         """Restart replication to the followers that wait for a snapshot. Called when this leader's
         lost state machine has been restored, so that it can produce snapshots again.
         """
@@ -291,7 +291,7 @@ class Leader:
         """
         if self._may_serve_reads() and self.core.reads.can_start():
             return True
-        if next(self._uninformed(), None) is not None:
+        if next(self._commit_notifications_due(), None) is not None:
             return True
         return self._replication_due and any(map(self._can_send, self.followers.values()))
 
@@ -311,7 +311,7 @@ class Leader:
             self._start_round()
             self._send_round_to_fastest()
             self._confirm_round()
-        for replica, commit in self._uninformed():
+        for replica, commit in self._commit_notifications_due():
             self._send_commit(replica, commit)
 
     def matched(self) -> dict[ReplicaId, int]:
@@ -370,12 +370,12 @@ class Leader:
         # remaining space is reserved for operations that free space.
         if progress.disk_full and self.health.quorum_has_space():
             return False
-        news = progress.next_index <= self._end_for(progress)
+        has_new_entries = progress.next_index <= self._last_sendable_index(progress)
         return progress.may_send(self.core.config.append_inflight_max) and (
-            news or progress.state is ProgressState.PROBE
+            has_new_entries or progress.state is ProgressState.PROBE
         )
 
-    def _end_for(self, progress: Progress) -> int:
+    def _last_sendable_index(self, progress: Progress) -> int:
         """Return the highest log index that the leader may send to a follower now. `progress` is
         the follower's replication state.
 
@@ -401,7 +401,7 @@ class Leader:
         adds the requests that it builds, so that they can be reused for other followers.
         """
         core = self.core
-        log, end = core.log, self._end_for(progress)
+        log, end = core.log, self._last_sendable_index(progress)
         while self._can_send(progress):
             previous = progress.next_index - 1
             if previous < log.start_index:
@@ -428,7 +428,7 @@ class Leader:
         entries = entries[: max(0, end - previous)]
         return AppendRequest(self.core.term, previous, term, entries, self.core.commit)
 
-    def _uninformed(self) -> Iterator[tuple[ReplicaId, int]]:
+    def _commit_notifications_due(self) -> Iterator[tuple[ReplicaId, int]]:
         """Yield a (follower, commit index) pair for each commit notification that the leader should
         send now.
 
@@ -488,9 +488,9 @@ class Leader:
             self._replication_due |= self._can_send(progress)
             return
         assert response.matched_index <= core.log.last_index, "acknowledged more than was sent"
-        news = progress.accepted(response.matched_index, core.log.start_index)
+        has_advanced = progress.accepted(response.matched_index, core.log.start_index)
         self._replication_due |= self._can_send(progress)
-        if not news:
+        if not has_advanced:
             return
         if progress.state is ProgressState.SNAPSHOT:
             # The follower advanced, but its next entries are compacted. It needs a newer snapshot.
@@ -560,12 +560,12 @@ class Leader:
         contact only the followers that formed the quorum for the previous reads, if possible.
         """
         core = self.core
-        asked = core.reads.confirmers - core.disconnected
-        if not has_quorum(core.log.configuration, asked):
+        targets = core.reads.confirmers - core.disconnected
+        if not has_quorum(core.log.configuration, targets):
             # The previous quorum is unknown or no longer sufficient, so contact all followers.
-            asked = frozenset(self.followers)
+            targets = frozenset(self.followers)
         for replica, progress in self.followers.items():
-            if replica in asked:
+            if replica in targets:
                 self._send_heartbeat(replica, progress)
             else:
                 # This follower gets a heartbeat at the next tick if the round is still unconfirmed.
@@ -603,8 +603,8 @@ class Leader:
         index = quorum_index(core.log.configuration, self.matched())
         if index <= core.commit or core.log.term_of(index) != core.term:
             return
-        newly = core.log.entries(core.commit + 1, index)
-        self.uncommitted_bytes -= sum(map(entry_bytes, newly))
+        newly_committed = core.log.entries(core.commit + 1, index)
+        self.uncommitted_bytes -= sum(map(entry_bytes, newly_committed))
         assert self.uncommitted_bytes >= 0, "an entry was committed twice"
         core.commit_to(index)
         self._replication_due |= bool(core.log.configuration.learners)

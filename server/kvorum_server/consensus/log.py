@@ -300,10 +300,10 @@ class Log:
         )
 
     def _start_at(self, index: int, term: int, stamp: int) -> None:
-        gone = index - self.start_index
-        assert 0 < gone <= len(self._entries), "the new start must be inside the log"
-        self.bytes -= sum(map(entry_bytes, self._entries[:gone]))
-        del self._entries[:gone]
+        removed_count = index - self.start_index
+        assert 0 < removed_count <= len(self._entries), "the new start must be inside the log"
+        self.bytes -= sum(map(entry_bytes, self._entries[:removed_count]))
+        del self._entries[:removed_count]
         self.start_index, self.start_term, self.start_stamp = index, term, stamp
         while len(self._configurations) > 1 and self._configurations[1][0] <= index:
             del self._configurations[0]

@@ -122,12 +122,12 @@ class Progress:
         assert self.matched < self.next_index, "next_index must be greater than matched"
         return advanced
 
-    def rejected(self, refused_index: int, agreement: int) -> None:
+    def rejected(self, refused_index: int, common_index: int) -> None:
         """Handle a follower's rejection of an append request, by retrying from an earlier log
         index. Ignore the rejection if it is outdated.
 
-        The rejected request had the entries after `refused_index`. `agreement` is the last index at
-        which the two logs may match.
+        The rejected request had the entries after `refused_index`. `common_index` is the last index
+        at which the two logs may match.
         """
         match self.state:
             case ProgressState.PROBE:
@@ -139,7 +139,7 @@ class Progress:
             case ProgressState.SNAPSHOT:
                 stale = True
         if not stale:
-            self.become_probe(max(self.matched, min(refused_index - 1, agreement)) + 1)
+            self.become_probe(max(self.matched, min(refused_index - 1, common_index)) + 1)
 
     def become_probe(self, next_index: int) -> None:
         """Switch to the PROBE state, in which the leader sends one append request at a time to find

@@ -33,13 +33,13 @@ UDP_BYTES_MIN = 512
 TCP_BYTES_MAX = 65_535
 
 WHOLE_ZONES = (RdataType.AXFR, RdataType.IXFR)
-ANYTHING = encode_record(RdataType.HINFO, '"RFC8482" ""')
+ANY_QUERY_RECORD = encode_record(RdataType.HINFO, '"RFC8482" ""')
 """The minimal response to an ANY query, as allowed by RFC 8482."""
 
 _HEADER = struct.Struct("!HHHHHH")
 _KINDS = struct.Struct("!HH")
 _OPTIONS = struct.Struct("!BHHBBHH")
-_SAME_NAME = b"\xc0\x0c"
+_QUESTION_NAME_POINTER = b"\xc0\x0c"
 """A compression pointer to the name in the question, which follows the header."""
 
 
@@ -94,14 +94,14 @@ class DnsResponder:
         return _encode(_parse(query), DnsReply(flags=Flag.TC), UDP_BYTES_MIN)
 
     def _resolve(self, question: Message, view: ZoneView | None) -> DnsReply:
-        asked = question.question[0]
-        name, kind = asked.name, asked.rdtype
+        first_question = question.question[0]
+        name, kind = first_question.name, first_question.rdtype
         if question.opcode() != Opcode.QUERY:
             return DnsReply(Rcode.NOTIMP)
         if question.edns > 0:
             return DnsReply(Rcode.BADVERS)
         zone = next(filter(name.is_subdomain, self._zones), None)
-        if zone is None or asked.rdclass != RdataClass.IN or kind in WHOLE_ZONES:
+        if zone is None or first_question.rdclass != RdataClass.IN or kind in WHOLE_ZONES:
             return DnsReply(Rcode.REFUSED)
         if view is None:
             return DnsReply(Rcode.SERVFAIL)
@@ -112,7 +112,7 @@ class DnsResponder:
             return DnsReply(Rcode.SERVFAIL)
         if not records.exists(name):
             return DnsReply(Rcode.NXDOMAIN, Flag.AA, authority=records.authority)
-        found = [ANYTHING] if kind == RdataType.ANY else self._rotate(records, name, kind)
+        found = [ANY_QUERY_RECORD] if kind == RdataType.ANY else self._rotate(records, name, kind)
         if not found:
             return DnsReply(flags=Flag.AA, authority=records.authority)
         has_targets = kind in (RdataType.SRV, RdataType.NS)
@@ -157,15 +157,17 @@ def _encode(question: Message, reply: DnsReply, size_max: int) -> bytes:
     """
     # The records in `reply` are already encoded, so they are only concatenated here. Building the
     # response with dnspython would block the event loop for milliseconds.
-    asked = question.question[0]
-    parts = [to_bytes(asked.name) + _KINDS.pack(asked.rdtype, asked.rdclass)]
+    first_question = question.question[0]
+    parts = [
+        to_bytes(first_question.name) + _KINDS.pack(first_question.rdtype, first_question.rdclass)
+    ]
     options = b""
     if question.edns >= 0:
         options = _OPTIONS.pack(0, RdataType.OPT, UDP_BYTES_MAX, reply.rcode >> 4, 0, 0, 0)
     available = size_max - _HEADER.size - len(parts[0]) - len(options)
     flags = Flag.QR | reply.flags | (question.flags & (Flag.RD | 0x7800)) | (reply.rcode & 0xF)
     counts = []
-    answers = [_SAME_NAME + record for record in reply.answers]
+    answers = [_QUESTION_NAME_POINTER + record for record in reply.answers]
     for records in (answers, reply.authority, reply.additional):
         count = 0
         for record in records:

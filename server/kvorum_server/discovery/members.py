@@ -34,9 +34,9 @@ def view_of(manager: ReplicaManager) -> ZoneView | None:
     nodes = []
     for member in sorted(catalog.members(), key=lambda member: member.name):
         is_stopping = manager.stopping and member.identity == manager.identity
-        is_going = bool(member.leaving_since) or member.draining or is_stopping
+        is_leaving = bool(member.leaving_since) or member.draining or is_stopping
         address, port = split_address(member.address)
-        is_healthy = member.identity in connected and not is_going
+        is_healthy = member.identity in connected and not is_leaving
         weight = member.weight or 1
         nodes.append(KnownNode(member.name, address, port, weight, is_healthy))
     leader = manager.directory.leader_of(FIRST_PARTITION)

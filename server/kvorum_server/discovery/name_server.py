@@ -119,12 +119,12 @@ class NameServer:
         MalformedQuery occurs.
         """
         try:
-            made = answer()
+            response = answer()
         except Exception:  # noqa: BLE001 - untrusted input must not stop the node
             self.counts.malformed += 1
             return None
         self.counts.answered += 1
-        return made
+        return response
 
 
 class Datagrams(asyncio.DatagramProtocol):

@@ -57,18 +57,18 @@ class RateLimit:
             self._second, self._total = int(now), 0
             self._networks.clear()
         network = network_of(source)
-        beyond = self._networks[network] - self._network_max
-        if beyond >= 0:
+        excess = self._networks[network] - self._network_max
+        if excess >= 0:
             self._networks[network] += 1
             # A legitimate client may be in a network that is over its limit. Every second query is
             # therefore redirected to TCP, where the source cannot be spoofed. A redirect has no
             # more bytes than the query, so it cannot amplify an attack.
-            if beyond % 2 == 0:
+            if excess % 2 == 0:
                 return RateDecision.DROP
         if self._total >= self._total_max:
             return RateDecision.DROP
         self._total += 1
-        if beyond >= 0:
+        if excess >= 0:
             return RateDecision.POINT_TO_TCP
         self._networks[network] += 1
         return RateDecision.ANSWER

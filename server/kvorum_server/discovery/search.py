@@ -89,8 +89,8 @@ async def search(config: Config, dialler: NodeDialler) -> Found | None:
 async def _discover(config: Config, dialler: NodeDialler) -> Found:
     addresses = await find_nodes(config.discovery_srv)
     others = [address for name, address in addresses.items() if name != config.name]
-    belong = await asyncio.gather(*(belongs_to_cluster(one, dialler) for one in others))
-    members = [one for one, belongs in zip(others, belong, strict=True) if belongs]
+    memberships = await asyncio.gather(*(belongs_to_cluster(one, dialler) for one in others))
+    members = [one for one, is_member in zip(others, memberships, strict=True) if is_member]
     return join_or_bootstrap(config, addresses, members)
 
 

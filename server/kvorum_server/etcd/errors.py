@@ -67,7 +67,7 @@ STREAM_NEEDS_LOGIN = kvorum_failure(
     "the token of this stream is missing, expired or revoked; log in and open the stream again",
 )
 
-_OF_ERRORS: dict[type, Failure] = {
+_FAILURE_BY_ERROR: dict[type, Failure] = {
     sdk.KeyNotFound: KEY_NOT_FOUND,
     sdk.Compacted: COMPACTED,
     sdk.FutureRevision: FUTURE_REVISION,
@@ -85,7 +85,7 @@ _OF_ERRORS: dict[type, Failure] = {
     sdk.Locked: TIMED_OUT,
 }
 
-_OF_PHRASES = {
+_FAILURE_BY_PHRASE = {
     "writes a key twice": DUPLICATE_KEY,
     "value_bytes_max": REQUEST_TOO_LARGE,
     "request_bytes_max": REQUEST_TOO_LARGE,
@@ -105,10 +105,10 @@ def failure_of(error: sdk.KvorumError) -> Failure:
     if isinstance(error, EtcdError):
         return error.failure
     for kind in type(error).__mro__:
-        if kind in _OF_ERRORS:
-            return _OF_ERRORS[kind]
+        if kind in _FAILURE_BY_ERROR:
+            return _FAILURE_BY_ERROR[kind]
     if isinstance(error, sdk.InvalidRequest):
-        for phrase, failure in _OF_PHRASES.items():
+        for phrase, failure in _FAILURE_BY_PHRASE.items():
             if phrase in str(error):
                 return failure
     return kvorum_failure(error_status(error).status, str(error))

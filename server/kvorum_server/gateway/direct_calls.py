@@ -43,7 +43,7 @@ from kvorum_server.gateway.requests import (
     get_query,
     parse,
 )
-from kvorum_server.gateway.statuses import LevelTooLow, ending_for
+from kvorum_server.gateway.statuses import LevelTooLow, grpc_failure_of
 from kvorum_server.gateway.user_clients import UserClients, key_of
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.transport.http2.call import NEVER, Call
@@ -151,7 +151,7 @@ class DirectCall(ABC):
     def _is_ready(self, caller: Caller) -> bool:
         return caller.dispatcher.table is not None
 
-    async def _get_ready(self, caller: Caller) -> None:
+    async def _wait_until_ready(self, caller: Caller) -> None:
         await caller.table("the call", self._timeout(self._requester.loop.time()))
 
     # --- CallHandler ---
@@ -243,7 +243,7 @@ class DirectCall(ABC):
     # --- Shared steps ---
 
     def _finish(self, error: KvorumError) -> None:
-        self._call.finish(*ending_for(error))
+        self._call.finish(*grpc_failure_of(error))
 
     def _give_up(self) -> None:
         if self._request is not None and self._caller is not None:
@@ -271,7 +271,7 @@ class DirectCall(ABC):
         caller.submit(request)
 
     async def _submit_when_ready(self, caller: Caller) -> None:
-        await self._get_ready(caller)
+        await self._wait_until_ready(caller)
         self._submit(caller)
 
     def _continue_in_task(self, step: Coroutine[None, None, None]) -> None:
@@ -372,9 +372,9 @@ class DirectRead(DirectCall):
         self._release()
         # The client library may still hold this object for the first read, and relies on done() to
         # see that this read has ended. The second read therefore needs a new object.
-        again = self._call.handler = self._restarted()
+        retry = self._call.handler = self._restarted()
         self._call.received_at = self._requester.loop.time()
-        again.received(self._message)
+        retry.received(self._message)
 
 
 class GetCall(DirectRead):
@@ -505,8 +505,8 @@ class WriteCall(DirectWrite):
         lacks_level = self._has_request_id and self._requester.level() < REQUEST_IDS_LEVEL
         return caller.dispatcher.table is not None and not lacks_level
 
-    async def _get_ready(self, caller: Caller) -> None:
-        await super()._get_ready(caller)
+    async def _wait_until_ready(self, caller: Caller) -> None:
+        await super()._wait_until_ready(caller)
         if self._is_ready(caller):
             return
         # This node's view of the feature level may be stale, so query the catalog.

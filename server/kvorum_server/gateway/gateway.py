@@ -31,7 +31,7 @@ from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
 from kvorum_server.gateway.requests import WRITE_METHODS
-from kvorum_server.gateway.statuses import ending_for
+from kvorum_server.gateway.statuses import grpc_failure_of
 from kvorum_server.gateway.store import LEASE_METHODS, Serve, Streams, serve_lease_call
 from kvorum_server.gateway.user_clients import UserClients
 from kvorum_server.initial_cluster import is_wildcard, split_address
@@ -232,7 +232,7 @@ class Gateway:
             with self._clients.using(requester.identity) as client, on_behalf_of(requester.origin):
                 await serve(requester, client, message, context)
         except KvorumError as error:
-            await context.abort(*ending_for(error))
+            await context.abort(*grpc_failure_of(error))
 
     async def _serve_stream(
         self,
@@ -249,7 +249,7 @@ class Gateway:
 
         def interrupt(error: Error | None) -> None:
             if error is None:
-                context.interrupt(*ending_for(ClientClosed()))
+                context.interrupt(*grpc_failure_of(ClientClosed()))
             else:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
                 context.interrupt(status_of(error), error.message, [code])

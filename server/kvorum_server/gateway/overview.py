@@ -65,12 +65,12 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
     """Return a JSON summary of the cluster from its `status` and its unfinished `transactions`.
     `transactions` is None if they are unavailable.
     """
-    answering = {node.identity: node for node in status.nodes}
+    status_by_node = {node.identity: node for node in status.nodes}
     first = next(iter(status.nodes), None)
     members = {member.identity: member for node in status.nodes for member in node.members}
     without_quorum = groups_without_quorum(status)
     nodes = [
-        _node(member, answering.get(identity), status, without_quorum)
+        _node(member, status_by_node.get(identity), status, without_quorum)
         for identity, member in members.items()
         if not member.expected
     ]

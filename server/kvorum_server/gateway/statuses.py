@@ -27,7 +27,7 @@ class ErrorStatus(NamedTuple):
     code: str
 
 
-OF_CODES = {
+STATUS_BY_CODE = {
     wire.REQUEST_ID_REUSED: ErrorStatus(Status.INVALID_ARGUMENT, "REQUEST_ID_REUSED"),
     wire.REQUEST_IDS_FULL: ErrorStatus(Status.RESOURCE_EXHAUSTED, "REQUEST_IDS_FULL"),
 }
@@ -36,7 +36,7 @@ OF_CODES = {
 It lists only the codes that have no exception class of their own.
 """
 
-OF_ERRORS = {
+STATUS_BY_ERROR = {
     errors.InvalidRequest: ErrorStatus(Status.INVALID_ARGUMENT, "INVALID_REQUEST"),
     errors.Malformed: ErrorStatus(Status.INVALID_ARGUMENT, "MALFORMED"),
     errors.LimitExceeded: ErrorStatus(Status.INVALID_ARGUMENT, "LIMIT_EXCEEDED"),
@@ -71,12 +71,12 @@ A class that is not listed uses the entry of its nearest base class.
 
 def error_status(error: errors.KvorumError) -> ErrorStatus:
     """Return the gRPC status and error code for `error`."""
-    if error._code in OF_CODES:
-        return OF_CODES[error._code]
-    return next(OF_ERRORS[kind] for kind in type(error).__mro__ if kind in OF_ERRORS)
+    if error._code in STATUS_BY_CODE:
+        return STATUS_BY_CODE[error._code]
+    return next(STATUS_BY_ERROR[kind] for kind in type(error).__mro__ if kind in STATUS_BY_ERROR)
 
 
-def ending_for(error: errors.KvorumError) -> tuple[Status, str, Metadata]:
+def grpc_failure_of(error: errors.KvorumError) -> tuple[Status, str, Metadata]:
     """Return the status, message and trailing metadata of a call that fails with `error`."""
     status, code = error_status(error)
     metadata = [(ERROR_KEY, code)]

@@ -4,7 +4,7 @@ from typing import NoReturn
 
 from aiohttp import web
 
-POLICY = {
+SECURITY_HEADERS = {
     "Content-Security-Policy": "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; "
     "form-action 'none'",
     "Cache-Control": "no-cache",
@@ -24,4 +24,4 @@ def raise_http_error(status: int, reason: str) -> NoReturn:
         503: web.HTTPServiceUnavailable,
     }
     body = web.json_response({"error": reason}).text
-    raise kinds[status](text=body, content_type="application/json", headers=POLICY)
+    raise kinds[status](text=body, content_type="application/json", headers=SECURITY_HEADERS)

@@ -30,7 +30,7 @@ from kvorum_server.gateway import key_browser
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
-from kvorum_server.http.answers import POLICY, raise_http_error
+from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
@@ -108,7 +108,9 @@ class Dashboard:
     async def _file(self, request: web.Request) -> web.Response:
         name, media_type = FILES[request.path]
         text = resources.files("kvorum_server.http").joinpath("pages", name).read_text("utf-8")
-        return web.Response(text=text, content_type=media_type, charset="utf-8", headers=POLICY)
+        return web.Response(
+            text=text, content_type=media_type, charset="utf-8", headers=SECURITY_HEADERS
+        )
 
     # --- Authentication ---
 
@@ -128,8 +130,8 @@ class Dashboard:
             token = self._logins.issue(await self._logins.check(name, password, caller))
         except LoginRejected as rejection:
             raise_http_error(401 if rejection.is_wrong else 503, str(rejection))
-        answer = web.json_response({"user": name}, headers=POLICY)
-        answer.set_cookie(
+        response = web.json_response({"user": name}, headers=SECURITY_HEADERS)
+        response.set_cookie(
             TOKEN_COOKIE,
             token,
             max_age=TOKEN_SECONDS,
@@ -137,12 +139,12 @@ class Dashboard:
             samesite="Strict",
             secure=caller.is_encrypted,
         )
-        return answer
+        return response
 
     async def _logout(self, _: web.Request) -> web.Response:
-        answer = web.json_response({}, headers=POLICY)
-        answer.del_cookie(TOKEN_COOKIE)
-        return answer
+        response = web.json_response({}, headers=SECURITY_HEADERS)
+        response.del_cookie(TOKEN_COOKIE)
+        return response
 
     # --- Data ---
 
@@ -170,7 +172,9 @@ class Dashboard:
             except KvorumError as error:
                 raise_http_error(503, str(error))
             # Values may be secrets, which must not stay in the browser's disk cache.
-            return web.json_response(body, headers={**POLICY, "Cache-Control": "no-store"})
+            return web.json_response(
+                body, headers={**SECURITY_HEADERS, "Cache-Control": "no-store"}
+            )
 
         return self._same_origin(handle)
 

@@ -71,13 +71,13 @@ class Instruments:
         self.leader_changes = 0
         self._leaders: dict[GroupId, str | int] = {}
 
-    def record_turn(self, effects: Effects, begun_at: float, ended_at: float) -> None:
+    def record_turn(self, effects: Effects, started_at: float, ended_at: float) -> None:
         """Update the metrics after the node has processed one batch of events and sent the replies.
 
-        Processing ran from `begun_at` to `ended_at` (seconds). `effects` lists the requests served,
-        the requests rejected and the state changes of the batch.
+        Processing ran from `started_at` to `ended_at` (seconds). `effects` lists the requests
+        served, the requests rejected and the state changes of the batch.
         """
-        self.turns.observe(ended_at - begun_at)
+        self.turns.observe(ended_at - started_at)
         for served in effects.served:
             self._count(served, ended_at)
         for code, count in effects.refusals.items():

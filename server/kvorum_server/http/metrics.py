@@ -147,12 +147,12 @@ def _node_metrics(status: StatusResponse, checks: Sequence[Check]) -> Iterator[M
         "compiled": str(status.compiled).lower(),
     }
     yield InfoMetricFamily("kvorum_node", "Name, version and cluster of this node.", about)
-    passes = GaugeMetricFamily(
+    check_gauge = GaugeMetricFamily(
         "kvorum_check", "Whether a /readyz check passes (1) or fails (0).", labels=("check",)
     )
     for check in checks:
-        passes.add_metric((check.name,), not check.failure)
-    yield passes
+        check_gauge.add_metric((check.name,), not check.failure)
+    yield check_gauge
     yield from _certificates(status)
     yield _gauge("kvorum_feature_level", "Feature level of the cluster.", status.level)
     yield _gauge("kvorum_log_bytes", "Size of the write-ahead log on disk.", status.log_bytes)
@@ -300,13 +300,13 @@ def _certificates(status: StatusResponse) -> Iterator[Metric]:
         "Length of the validity period of the node's certificate and of its CA.",
         labels=("certificate",),
     )
-    for certificate, begins, ends in (
+    for certificate, not_before, not_after in (
         ("node", status.certificate_begins, status.certificate_ends),
         ("ca", status.ca_begins, status.ca_ends),
     ):
-        if ends:
-            expiry.add_metric((certificate,), ends)
-            lifetime.add_metric((certificate,), ends - begins)
+        if not_after:
+            expiry.add_metric((certificate,), not_after)
+            lifetime.add_metric((certificate,), not_after - not_before)
     yield expiry
     yield lifetime
 

@@ -89,10 +89,10 @@ class Admission:
             "lease_expire": _reject_internal,
             "prepare": self._prepare_or_decide,
             "decide": self._prepare_or_decide,
-            "pre_commit": _names_transaction,
+            "pre_commit": _check_transaction_id,
             "confirm": _reject_internal,
             "drop": _reject_internal,
-            "recover": _names_transaction,
+            "recover": _check_transaction_id,
             "finish": _reject_internal,
             "settle": _reject_internal,
             "forget": _reject_internal,
@@ -359,7 +359,7 @@ def _reject_internal(_: object) -> None:
     raise _invalid("this command is internal: only cluster nodes may send it, not clients")
 
 
-def _names_transaction(command: PreCommit | Recover) -> None:
+def _check_transaction_id(command: PreCommit | Recover) -> None:
     _identity(command.transaction)
 
 

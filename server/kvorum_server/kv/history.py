@@ -96,10 +96,10 @@ class History:
         scan.
         """
         revision, reverse = query.revision, query.reverse
-        currents = current_rows(view, self.space, query)
-        pasts = self._pasts(view, query)
-        current = next(currents, None)
-        past = next(pasts, None)
+        live_rows = current_rows(view, self.space, query)
+        past_rows = self._history_rows(view, query)
+        current = next(live_rows, None)
+        past = next(past_rows, None)
         while current is not None or past is not None:
             if past is None and current is not None:
                 # No history remains in the range, which is common. This skips the merge.
@@ -107,7 +107,7 @@ class History:
                     yield current[0][PREFIX_BYTES:], current[1]
                 else:
                     yield from _skipped(current[1])
-                current = next(currents, None)
+                current = next(live_rows, None)
                 continue
             keys = []
             if current is not None:
@@ -121,20 +121,20 @@ class History:
                     found = current[1]
                 else:
                     yield from repeat(None, len(current[1]) // ROW_BYTES)
-                current = next(currents, None)
+                current = next(live_rows, None)
             newest, walked = None, 0
             while past is not None and past[0][PREFIX_BYTES : -REVISION.size] == escaped:
                 if walked == WALKED_MAX:
                     if found is None and (newest is None or not reverse):
                         newest = self._newest(view, escaped, revision)
-                    pasts = self._pasts(view, query, beyond=escaped)
-                    past = next(pasts, None)
+                    past_rows = self._history_rows(view, query, beyond=escaped)
+                    past = next(past_rows, None)
                     break
                 (past_revision,) = REVISION.unpack_from(past[0], len(past[0]) - REVISION.size)
                 if past_revision <= revision and (newest is None or not reverse):
                     newest = past
                 yield from _skipped(past[1])
-                past = next(pasts, None)
+                past = next(past_rows, None)
                 walked += 1
             if found is None and newest is not None and newest[1][0] != HistoryKind.TOMBSTONE:
                 if query.count_only:
@@ -153,7 +153,7 @@ class History:
         start = self._history_prefix + escaped
         return next(view.scan(start, start + REVISION.pack(revision + 1), reverse=True), None)
 
-    def _pasts(
+    def _history_rows(
         self, view: RowSource, query: Range, *, beyond: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the history rows of the keys in the range of `query`. These rows hold the

@@ -287,7 +287,7 @@ class LeaseTable:
         # than one command may delete. With its deadline in the past, the leader keeps proposing its
         # expiry until all keys are deleted.
         deadline = min(lease.deadline, self.stamp)
-        self._keep_for_keys(identity, lease._replace(deadline=deadline, is_ending=True))
+        self._store_or_delete(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
         """Raise Rejection if a key cannot be attached to the lease with the id `identity`.
@@ -329,7 +329,7 @@ class LeaseTable:
             self._put_key(self._key_prefix + LEASE_ID.pack(source) + escaped, None)
             lease = self._leases[source]
             assert lease.keys > 0, "the source lease has no keys"
-            self._keep_for_keys(source, lease._replace(keys=lease.keys - 1))
+            self._store_or_delete(source, lease._replace(keys=lease.keys - 1))
         if target:
             self._put_key(self._key_prefix + LEASE_ID.pack(target) + escaped, b"")
             lease = self._leases[target]
@@ -337,9 +337,9 @@ class LeaseTable:
 
     def keys(self, identity: int, count_max: int, first: bytes = b"") -> list[bytes]:
         """Return up to `count_max` keys of a lease in key order, starting at `first`."""
-        return list(islice(self.each_key(identity, first), count_max))
+        return list(islice(self.iter_keys(identity, first), count_max))
 
-    def each_key(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
+    def iter_keys(self, identity: int, first: bytes = b"") -> Iterator[bytes]:
         """Yield the keys attached to the lease with the id `identity`, starting at the key `first`.
         Leases must not be modified during the iteration.
         """
@@ -384,14 +384,14 @@ class LeaseTable:
 
     # --- Internals ---
 
-    def _keep_for_keys(self, identity: int, lease: LeaseState) -> None:
+    def _store_or_delete(self, identity: int, lease: LeaseState) -> None:
         """Store `lease` under the id `identity`. Delete the lease instead if it has no keys left
         and is expired, revoked, or was created for a single key's TTL.
         """
         # An expired or revoked lease is stored only until all its keys are deleted. A private lease
         # serves the single key of a put with a TTL. Neither kind accepts new keys.
-        is_over = lease.keys == 0 and (lease.is_ending or lease.is_private)
-        self._set(identity, None if is_over else lease)
+        should_delete = lease.keys == 0 and (lease.is_ending or lease.is_private)
+        self._set(identity, None if should_delete else lease)
 
     def _set(self, identity: int, lease: LeaseState | None) -> None:
         """Set the state of the lease with the id `identity` to `lease`. Passing None deletes the
@@ -465,11 +465,13 @@ class LeaseTable:
         assert self.owners.by_user == _owners_of(self._leases).by_user, "the owner index is stale"
         # The heap depends on the order of past changes, so it cannot be compared with one built
         # from storage. Check its properties instead.
-        noted: dict[int, int] = {}
+        heap_deadlines: dict[int, int] = {}
         for deadline, identity in self._heap:
-            noted[identity] = min(deadline, noted.get(identity, deadline))
+            heap_deadlines[identity] = min(deadline, heap_deadlines.get(identity, deadline))
         for identity, lease in self._leases.items():
-            assert noted[identity] <= lease.deadline, "a heap entry is later than the deadline"
+            assert heap_deadlines[identity] <= lease.deadline, (
+                "a heap entry is later than the deadline"
+            )
             assert lease.keys or not (lease.is_ending or lease.is_private), (
                 "the lease outlived its keys"
             )

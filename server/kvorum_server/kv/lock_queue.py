@@ -228,7 +228,7 @@ class LockQueue:
         """
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
-        if self._meets_abandoned_lock(footprint, log_time):
+        if self._is_blocked_by_abandoned_lock(footprint, log_time):
             return
         entry = self._entries.get(footprint) or self._add(footprint, footprint, log_time)
         if entry is not None:
@@ -237,7 +237,7 @@ class LockQueue:
             entry.blocks_locks |= not has_yielded
             entry.extend(log_time)
 
-    def _meets_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
+    def _is_blocked_by_abandoned_lock(self, footprint: Footprint, log_time: int) -> bool:
         """Return whether the keys in `footprint` conflict with a lock that is so old that its
         client has probably crashed.
         """
@@ -339,7 +339,7 @@ class LockQueue:
         # The barrier was the last log index when `entry` reached the front of the queue.
         if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
-        if self._meets_abandoned_lock(entry.footprint, log_time):
+        if self._is_blocked_by_abandoned_lock(entry.footprint, log_time):
             self._remove(entry)
             raise Rejection(
                 ErrorCode.CONFLICT,

@@ -234,7 +234,7 @@ class KvMachine:
 
     def keys_of_lease(self, lease: int) -> Iterable[bytes]:
         """Return the keys attached to `lease`."""
-        return self._leases.each_key(lease) if self.lease_keys(lease) else ()
+        return self._leases.iter_keys(lease) if self.lease_keys(lease) else ()
 
     # --- Apply ---
 
@@ -279,13 +279,13 @@ class KvMachine:
         leases.begin_entry(entry.index, entry.stamp, id_offset_of(self._group, entry.level))
         versions.begin_entry(entry.stamp, entry.level)
         self._transactions.stamp, self._transactions.level = entry.stamp, entry.level
-        is_signed = entry.level >= USERS_LEVEL
+        supports_users = entry.level >= USERS_LEVEL
         if self._transactions.queue:
             self._transactions.queue.prune(entry.stamp)
         has_limits = entry.level >= LIMITS_LEVEL
         results = []
         for position, submission in enumerate(submissions):
-            if is_signed and submission.principal != leases.user:
+            if supports_users and submission.principal != leases.user:
                 leases.user = sessions.user = submission.principal
             is_limited = has_limits and leases.user != 0 and submission.HasField("limits")
             self._limits = submission.limits if is_limited else NO_LIMITS

@@ -82,9 +82,9 @@ class Versions:
         "_history_prefix",
         "_leases",
         "_level",
-        "_mark",
         "_offset",
         "_overlay",
+        "_savepoint",
         "_stamp",
         "_undo",
         "added",
@@ -122,7 +122,7 @@ class Versions:
         self._chunks: list[list[bytes]] = [[]]
         self._offset = EVENT_ROW.size
         self._undo: list[tuple[bytes, bytes | None]] | None = None
-        self._mark = (0, 0, 0, 0)
+        self._savepoint = (0, 0, 0, 0)
         self.added = 0
         """The net number of user keys added since this object was created."""
         self.superseded_bytes = 0
@@ -208,7 +208,7 @@ class Versions:
         assert not self._changed, "a transaction must start a new command"
         self._leases.begin_transaction()
         self._undo = []
-        self._mark = (len(self._chunks), len(self._chunks[-1]), self._offset, self.added)
+        self._savepoint = (len(self._chunks), len(self._chunks[-1]), self._offset, self.added)
 
     def roll_back(self) -> None:
         """Undo all writes since ``begin_transaction``."""
@@ -219,7 +219,7 @@ class Versions:
             else:
                 self._overlay.put(key, row)
             self._cache.forget(key)
-        chunks, parts, self._offset, self.added = self._mark
+        chunks, parts, self._offset, self.added = self._savepoint
         del self._chunks[chunks:]
         del self._chunks[-1][parts:]
         self._leases.roll_back()
@@ -257,9 +257,9 @@ class Versions:
         buffer to search.
         """
         parts = self._chunks[chunk]
-        for place in range(1, len(parts), 3):
-            version = parts[place + 1]
-            if parts[place] == key and mod_revision(version) == revision:
+        for index in range(1, len(parts), 3):
+            version = parts[index + 1]
+            if parts[index] == key and mod_revision(version) == revision:
                 return version
         raise DamagedRows(
             self.space,

@@ -146,7 +146,7 @@ class Operations:
         If the request is atomic and the range exceeds `budget`, delete nothing and raise a
         RANGE_TOO_LARGE error.
         """
-        versions, answer = self._versions, result.delete_range
+        versions, response = self._versions, result.delete_range
         if self._locks.held:
             self._locks.check_write_range(delete.key, delete.range_end)
         to_delete: list[tuple[bytes, bytes]] = []
@@ -176,11 +176,11 @@ class Operations:
             versions.delete(key)
             deleted += 1
             if delete.previous:
-                fill_item(answer.previous.add(), key, version)
+                fill_item(response.previous.add(), key, version)
         budget.keys_left -= deleted
-        answer.deleted = deleted
-        answer.next_key = next_key
-        answer.revision = versions.revision_so_far
+        response.deleted = deleted
+        response.next_key = next_key
+        response.revision = versions.revision_so_far
 
     def increment(self, increment: Increment, result: Result, budget: Budget) -> None:
         """Add to the integer stored in a key and keep its lease. An absent key counts as 0."""
@@ -220,9 +220,9 @@ class Operations:
 
     def lease_keep_alive(self, renewal: LeaseKeepAlive, result: Result, _: Budget) -> None:
         """Renew leases. A lease that is missing or being deleted gets a TTL of 0, not an error."""
-        answer = result.lease_keep_alive
-        answer.SetInParent()
-        answer.ttl_ms.extend(map(self._leases.renew, renewal.leases))
+        response = result.lease_keep_alive
+        response.SetInParent()
+        response.ttl_ms.extend(map(self._leases.renew, renewal.leases))
 
     def lease_revoke(
         self, revoke: LeaseRevoke, result: Result, budget: Budget, *, whole: bool = False
@@ -239,10 +239,10 @@ class Operations:
                 "the lease has too many keys to be revoked inside a txn; revoke it separately",
                 legacy_message="the lease has too many keys to end in a transaction",
             )
-        answer = result.lease_revoke
-        answer.deleted = self._end_lease(revoke.lease, budget, whole=whole)
-        answer.ending = self._leases.find(revoke.lease) is not None
-        answer.revision = self._versions.revision_so_far
+        response = result.lease_revoke
+        response.deleted = self._end_lease(revoke.lease, budget, whole=whole)
+        response.ending = self._leases.find(revoke.lease) is not None
+        response.revision = self._versions.revision_so_far
 
     def lease_expire(self, expire: LeaseExpire, result: Result, budget: Budget) -> None:
         """Delete each lease listed in `expire`, with its keys, if its deadline has passed.

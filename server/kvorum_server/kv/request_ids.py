@@ -90,10 +90,10 @@ def _name(request: RequestId, user: int) -> bytes:
     that matches another user's key.
     """
     # Different users may send the same request id, so each user's result needs its own key.
-    return _stem(request) + encoded_owner(user) if user else request.id
+    return _id_prefix(request) + encoded_owner(user) if user else request.id
 
 
-def _stem(request: RequestId) -> bytes:
+def _id_prefix(request: RequestId) -> bytes:
     """Return the request id `request` in a fixed-length encoding, for use as a prefix of storage
     keys.
     """
@@ -172,18 +172,18 @@ class RequestIds:
                     return row[DIGEST_BYTES:] if row.startswith(request.digest) else REUSED
         # Auth may have been disabled since the first attempt. The result is then stored under a
         # user id that the retry no longer carries.
-        if not user and (answer := self._answer_to_any_user(request)) is not None:
-            return answer
+        if not user and (result := self._result_of_any_user(request)) is not None:
+            return result
         return FULL if self._bytes >= self._bytes_max else None
 
-    def _answer_to_any_user(self, request: RequestId) -> bytes | None:
+    def _result_of_any_user(self, request: RequestId) -> bytes | None:
         """Search the cached results of all users for the command with the request id `request`.
         Return the first match, or None if there is none.
         """
-        stem = _stem(request)
-        after = stem[:-1] + bytes([stem[-1] + 1])
+        id_prefix = _id_prefix(request)
+        after = id_prefix[:-1] + bytes([id_prefix[-1] + 1])
         for period in range(max(0, self._period - 1), self._period + 1):
-            start, end = self._row_key(period, stem), self._row_key(period, after)
+            start, end = self._row_key(period, id_prefix), self._row_key(period, after)
             for _, row in self._overlay.scan(start, end):
                 if row.startswith(request.digest):
                     return row[DIGEST_BYTES:]

@@ -78,12 +78,12 @@ class Page:
     """Builds the result of a range query. Call ``take`` for each row until it returns False."""
 
     __slots__ = (
-        "_answer",
         "_budget",
         "_count",
         "_count_only",
         "_keys_only",
         "_limit_left",
+        "_response",
         "result",
     )
 
@@ -95,8 +95,8 @@ class Page:
         """
         assert query.count_only or budget is not None, "a page of items needs a budget"
         self.result = result
-        self._answer = result.range
-        self._answer.revision = revision
+        self._response = result.range
+        self._response.revision = revision
         self._count = 0
         self._budget = budget
         self._count_only = query.count_only
@@ -107,18 +107,18 @@ class Page:
         """Add a key (`escaped`, in its storage encoding) and its `version` to this page of range
         results, and return True. If the page is full, set ``next_key`` to the key and return False.
         """
-        answer = self._answer
+        response = self._response
         size = 0
         if not self._count_only:
             size = len(escaped) + (0 if self._keys_only else len(version))
         if self._limit_left == 0 or (self._budget is not None and not self._budget.take(size)):
-            answer.next_key = unescape(escaped)
+            response.next_key = unescape(escaped)
             return False
         self._limit_left -= 1
         if not self._count_only:
-            fill_item(answer.items.add(), unescape(escaped), version, keys_only=self._keys_only)
+            fill_item(response.items.add(), unescape(escaped), version, keys_only=self._keys_only)
         self._count += 1
-        answer.count = self._count
+        response.count = self._count
         return True
 
 

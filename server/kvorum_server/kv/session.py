@@ -217,7 +217,7 @@ class SessionTable:
         Another user's session also yields None, because ids can be guessed and results are private.
         """
         session = self._sessions.get(identity)
-        if session is None or not self._is_ours(session):
+        if session is None or not self._may_use(session):
             return None
         if identity not in self._touched:
             if self._is_expired(session):
@@ -277,7 +277,7 @@ class SessionTable:
     def close(self, identity: int) -> None:
         """Delete a session. Do nothing if it does not exist or belongs to another user."""
         session = self._sessions.get(identity)
-        if session is not None and self._is_ours(session):
+        if session is not None and self._may_use(session):
             self._touched.pop(identity, None)
             self._remove(session)
 
@@ -291,7 +291,7 @@ class SessionTable:
             self._sessions.move_to_end(identity)
         self._touched = {}
 
-    def _is_ours(self, session: Session) -> bool:
+    def _may_use(self, session: Session) -> bool:
         return self.user == 0 or session.owner in (0, self.user)
 
     def _is_expired(self, session: Session) -> bool:

@@ -21,7 +21,7 @@ from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.kv.rows import REVISION_MAX, is_tombstone
 from kvorum_server.kv.watch_index import WatchIndex
 
-NOWHERE: Position = (REVISION_MAX + 1, 0)
+NO_POSITION: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
 """The number of delivered bytes that count as much as one event toward the work limit of
@@ -153,20 +153,20 @@ class WatchGroup:
         if not found:
             return 0
         deletes = is_tombstone(version)
-        forms: dict[bool, bytes] = {}
+        encodings: dict[bool, bytes] = {}
         effort = 0
         for subscribers in found:
             watch_filter = subscribers.watch_filter
             if watch_filter.without_deletes if deletes else watch_filter.without_puts:
                 continue
-            encoded = forms.get(watch_filter.previous)
+            encoded = encodings.get(watch_filter.previous)
             if encoded is None:
                 event = WatchEvent()
                 fill_item(event.item, key, version)
                 old = changes.before(change) if watch_filter.previous else None
                 if old is not None:
                     fill_item(event.previous, key, old)
-                encoded = forms[watch_filter.previous] = event.SerializeToString()
+                encoded = encodings[watch_filter.previous] = event.SerializeToString()
             if not subscribers.queued:
                 self._queued.append(subscribers)
             subscribers.queued.append(encoded)
@@ -294,12 +294,12 @@ class GroupWatches:
         # never delays them. Spend the rest on those furthest behind. When they reach the position
         # of other watches, both continue as one watch group. Many watches that resume at different
         # positions thus share one pass over the history.
-        for foremost, reserve in ((True, effort - effort // 2), (False, 0)):
+        for newest_first, reserve in ((True, effort - effort // 2), (False, 0)):
             while effort > reserve:
                 due = bisect_left(self._positions, changes.next_position)
                 if not due:
                     return effort
-                position = self._positions[due - 1 if foremost else 0]
+                position = self._positions[due - 1 if newest_first else 0]
                 effort = self._run(self._watch_groups[position], changes, effort, reserve)
         return effort
 
@@ -313,11 +313,11 @@ class GroupWatches:
         """
         self._remove(watch_group)
         position = changes.next_position
-        meeting = self._next_position(watch_group)
+        merge_position = self._next_position(watch_group)
         for change in changes.since(watch_group.position):
-            if meeting <= change[0]:
+            if merge_position <= change[0]:
                 watch_group = self._gather(watch_group, change[0])
-                meeting = self._next_position(watch_group)
+                merge_position = self._next_position(watch_group)
             if effort <= reserve:
                 position = change[0]
                 break
@@ -329,10 +329,10 @@ class GroupWatches:
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
         """Return the next position in the event history at which other active watches are waiting,
-        searching forward from ``watch_group.position``. Return ``NOWHERE`` if there is none.
+        searching forward from ``watch_group.position``. Return ``NO_POSITION`` if there is none.
         """
         ahead = bisect_left(self._positions, watch_group.position)
-        return self._positions[ahead] if ahead < len(self._positions) else NOWHERE
+        return self._positions[ahead] if ahead < len(self._positions) else NO_POSITION
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
         """Advance the set of watches `watch_group` to `position` in the event history. Return one
@@ -341,8 +341,8 @@ class GroupWatches:
 
         The caller must already have queued the events before `position` for all these watches.
         """
-        while (meeting := self._next_position(watch_group)) <= position:
-            other = self._watch_groups[meeting]
+        while (merge_position := self._next_position(watch_group)) <= position:
+            other = self._watch_groups[merge_position]
             self._remove(other)
             self._queued += watch_group.take_queued()
             if other.count > watch_group.count:

@@ -143,8 +143,8 @@ class WatchIndex(Generic[AnyWatcher]):
         found = list(self._points.get(key, ()))
         if not self._spans:
             return found
-        loose = len(self._fresh) + self._unused
-        if loose * loose > len(self._spans):
+        change_count = len(self._fresh) + self._unused
+        if change_count * change_count > len(self._spans):
             self._build()
         for span in self._fresh:
             if span.start <= key and span.reaches(key):

@@ -28,7 +28,7 @@ def retry_grpc_write_without_session(patch: pytest.MonkeyPatch) -> None:
 def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:
     """A gRPC write that may have been applied fails with a code that means "no effect"."""
     unavailable = statuses.ErrorStatus(Status.UNAVAILABLE, "UNAVAILABLE")
-    patch.setitem(statuses.OF_ERRORS, UnknownOutcome, unavailable)
+    patch.setitem(statuses.STATUS_BY_ERROR, UnknownOutcome, unavailable)
 
 
 def serve_grpc_get_as_stale(patch: pytest.MonkeyPatch) -> None:

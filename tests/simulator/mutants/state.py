@@ -34,7 +34,7 @@ TABLE_BYTE = PREFIX_BYTES - 1
 
 def disown_sessions_when_auth_enabled(patch: pytest.MonkeyPatch) -> None:
     """A session that was opened before auth was enabled no longer belongs to its client."""
-    patch.setattr(SessionTable, "_is_ours", lambda self, session: self.user in (0, session.owner))
+    patch.setattr(SessionTable, "_may_use", lambda self, session: self.user in (0, session.owner))
 
 
 # --- Durability ---

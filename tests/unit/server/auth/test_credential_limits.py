@@ -13,7 +13,7 @@ from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.kv_pb2 import ClientHello, ServerHello, WatchFrame
 from kvorum_proto.passwords import hash_password
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.auth.accounts import RISING_VERSIONS_LEVEL, AccountTable
+from kvorum_server.auth.accounts import MONOTONIC_VERSIONS_LEVEL, AccountTable
 from kvorum_server.auth.attempts import FAILURES_MAX
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.clients.client_streams import WIRE_VERSION, ClientStreams
@@ -95,7 +95,7 @@ CHANGE = wire.Submission(set_password=wire.SetPassword(name="dan"))
 def test_password_version_rises_after_a_restore() -> None:
     accounts, versions = restored(7), []
     for index in (6, 7, 8, 20):
-        accounts.change(CHANGE, index, level=RISING_VERSIONS_LEVEL)
+        accounts.change(CHANGE, index, level=MONOTONIC_VERSIONS_LEVEL)
         versions.append(accounts.users["dan"].password_version)
     assert versions == [8, 9, 10, 20]
 

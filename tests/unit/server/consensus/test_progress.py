@@ -62,7 +62,7 @@ def test_matched_index_never_decreases() -> None:
 def test_rejection_moves_next_index_to_hint() -> None:
     progress = Progress(next_index=11, responded_at=0)
     progress.sent(11)
-    progress.rejected(10, agreement=4)
+    progress.rejected(10, common_index=4)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 5)
     assert progress.may_send(8)
 
@@ -70,23 +70,23 @@ def test_rejection_moves_next_index_to_hint() -> None:
 def test_rejection_lowers_next_index_by_at_least_one() -> None:
     progress = Progress(next_index=11, responded_at=0)
     progress.sent(11)
-    progress.rejected(10, agreement=10)
+    progress.rejected(10, common_index=10)
     assert progress.next_index == 10
 
 
 def test_rejection_never_moves_below_matched_index() -> None:
     progress = replicating(5)
     progress.sent(9)
-    progress.rejected(9, agreement=2)
+    progress.rejected(9, common_index=2)
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 6)
 
 
 def test_stale_rejections_are_ignored() -> None:
     progress = replicating(5)
-    progress.rejected(5, agreement=1)
+    progress.rejected(5, common_index=1)
     assert progress.state is ProgressState.REPLICATE
     progress.become_probe(9)
-    progress.rejected(20, agreement=1)
+    progress.rejected(20, common_index=1)
     assert progress.next_index == 9, "the probe was sent after entry 8"
 
 
@@ -94,7 +94,7 @@ def test_nothing_is_sent_during_a_snapshot() -> None:
     progress = replicating(5)
     progress.become_snapshot()
     assert not progress.may_send(8)
-    progress.rejected(7, agreement=3)
+    progress.rejected(7, common_index=3)
     assert progress.state is ProgressState.SNAPSHOT
 
 

@@ -22,7 +22,12 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.gateway.limits import Limits
 from kvorum_server.gateway.node_client import NodeClient
-from kvorum_server.gateway.statuses import OF_CODES, OF_ERRORS, ending_for, error_status
+from kvorum_server.gateway.statuses import (
+    STATUS_BY_CODE,
+    STATUS_BY_ERROR,
+    error_status,
+    grpc_failure_of,
+)
 from kvorum_server.gateway.user_clients import USERS_MAX, UserClients, key_of
 from kvorum_server.node.node import Node
 from kvorum_server.transport.status import Status
@@ -86,7 +91,7 @@ def test_the_manual_has_every_status_and_code() -> None:
         (status, code) for status, codes in rows for code in re.findall(r"`([A-Z_]+)`", codes)
     }
     assert documented == {
-        (one.status.name, one.code) for one in (*OF_CODES.values(), *OF_ERRORS.values())
+        (one.status.name, one.code) for one in (*STATUS_BY_CODE.values(), *STATUS_BY_ERROR.values())
     }
 
 
@@ -97,7 +102,7 @@ def test_error_maps_to_closest_code() -> None:
         Status.RESOURCE_EXHAUSTED
     )
     compacted = errors.from_wire(wire.Error(code=wire.COMPACTED, oldest_revision=7))
-    assert dict(ending_for(compacted)[2]) == {
+    assert dict(grpc_failure_of(compacted)[2]) == {
         "kvorum-error": "COMPACTED",
         "kvorum-oldest-revision": "7",
     }
