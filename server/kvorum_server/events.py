@@ -330,7 +330,7 @@ class Effects:
         """
         self.transitions: list[Transition] = []
         self.served: list[Served] = []
-        self.acts: list[AuditRecord] = []
+        self.audit_records: list[AuditRecord] = []
         """Records for the audit log."""
         self.refusals: dict[int, int] = {}
         """Number of rejected client requests, by error code."""

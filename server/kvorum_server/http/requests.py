@@ -4,7 +4,7 @@ from base64 import b64decode
 
 from aiohttp import web
 
-from kvorum_server.transport.connection import CONNECTION_INFO, Connection, FollowedProtocol
+from kvorum_server.transport.connection import CONNECTION_INFO, Connection, TrackedProtocol
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 CALLER = "kvorum caller"
@@ -51,4 +51,4 @@ def connection_of(request: web.Request) -> Connection | None:
     if connection is not None:
         return connection
     protocol = transport.get_protocol()
-    return protocol.connection if isinstance(protocol, FollowedProtocol) else None
+    return protocol.connection if isinstance(protocol, TrackedProtocol) else None

@@ -19,7 +19,7 @@ from kvorum_server.http.rest.api import PREFIXES as REST_PREFIXES
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
-from kvorum_server.transport.connection import Connection, FollowedProtocol
+from kvorum_server.transport.connection import Connection, TrackedProtocol
 from kvorum_server.transport.open_files import PROBE_PORT_FILES_MAX
 from kvorum_server.transport.rejections import Limit, Rejections
 from kvorum_server.transport.tls_policy import TlsPolicy
@@ -71,7 +71,7 @@ class OverLimitProtocol(asyncio.Protocol):
         transport.close()
 
 
-class ProbePortProtocol(FollowedProtocol):
+class ProbePortProtocol(TrackedProtocol):
     """The asyncio protocol for a connection to the health probe port.
 
     Every connection to this port counts against the node's limits for unauthenticated connections.

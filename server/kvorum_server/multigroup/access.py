@@ -247,17 +247,17 @@ class Access:
         return make_token(accounts, identity, self.log_time + seconds * 1000)
 
     def permissions(
-        self, identity: Identity | None, *, as_known: bool = False
+        self, identity: Identity | None, *, allow_stale: bool = False
     ) -> Permissions | Error:
         """Return the permissions of the user `identity`, or an Error if the user must be denied all
         access.
 
         An Error is also returned if this node's copy of the users and roles may be stale. Set
-        `as_known` to use a stale copy anyway.
+        `allow_stale` to use a stale copy anyway.
         """
         accounts = self._accounts
-        has_forgotten = accounts is None and self._fresh_at is not None
-        if has_forgotten or (self._is_stale and not as_known):
+        has_lost_accounts = accounts is None and self._fresh_at is not None
+        if has_lost_accounts or (self._is_stale and not allow_stale):
             return Error(
                 code=UNAVAILABLE,
                 message="this node's permission data may be stale; try another node",
@@ -280,7 +280,7 @@ class Access:
         """Return the permissions of the user `identity` according to this node's copy of the
         accounts, even if that copy is stale. Return None if `identity` is not a valid user.
         """
-        permissions = None if identity is None else self.permissions(identity, as_known=True)
+        permissions = None if identity is None else self.permissions(identity, allow_stale=True)
         return permissions if isinstance(permissions, Permissions) else None
 
     def _compiled_permissions(self, accounts: AccountTable, identity: Identity) -> Permissions:
@@ -351,7 +351,7 @@ class Access:
             return None
         # Accept a stale copy of the permissions in these two cases, so that status requests still
         # work while the catalog (the metadata group) has no leader.
-        permissions = self.permissions(identity, as_known=capability in (None, "status"))
+        permissions = self.permissions(identity, allow_stale=capability in (None, "status"))
         if isinstance(permissions, Error):
             return permissions
         return authorize_capability(permissions, capability) if capability else None

@@ -49,8 +49,8 @@ class Balancing:
         """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
         self._nodes: tuple[RingNode, ...] = ()
-        self._aims: Targets = {}
-        self._settled: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
+        self._targets: Targets = {}
+        self._last_balanced_state: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
         """The state of the cluster when ``plan`` last found nothing to move, or None. ``plan``
         returns early while that state is unchanged.
         """
@@ -90,12 +90,14 @@ class Balancing:
         full = replica.consensus.status().full_replicas
         able = connected.difference(map(replica.identity_of, full))
         seen = (catalog.status().applied_index, connected, able, lost)
-        if seen == self._settled:
+        if seen == self._last_balanced_state:
             return []
         nodes = ring_nodes(roster, replicas=bootstrap.replicas, able=able, lost=lost)
-        if nodes != self._nodes or self._aims.keys() != roster.placements.keys() - {CATALOG_GROUP}:
+        if nodes != self._nodes or self._targets.keys() != roster.placements.keys() - {
+            CATALOG_GROUP
+        }:
             self._nodes = nodes
-            self._aims = target_nodes(
+            self._targets = target_nodes(
                 roster, nodes, partitions=bootstrap.partitions, replicas=bootstrap.replicas
             )
         names = [
@@ -107,12 +109,12 @@ class Balancing:
         self.waiting_for = f"{' and '.join(names)} cannot be drained: {needed}" if names else ""
         changes = next_changes(
             roster,
-            self._aims,
+            self._targets,
             nodes,
             connected=connected,
             moves_max=self._config.moving_groups_max,
         )
-        self._settled = None if changes else seen
+        self._last_balanced_state = None if changes else seen
         return [Submission(place_group=change) for change in changes]
 
     def stop_planning(self) -> None:
@@ -121,7 +123,7 @@ class Balancing:
         """
         self._absent_since.clear()
         self._nodes = ()
-        self._settled = None
+        self._last_balanced_state = None
         self.waiting_for = ""
 
     # --- Leader of any group ---

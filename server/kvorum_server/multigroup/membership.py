@@ -55,7 +55,7 @@ from kvorum_server.types import (
     SnapshotChunk,
 )
 
-FORGOTTEN_TIMEOUTS = 30
+ORPHAN_TIMEOUTS = 30
 """Election timeouts without leader contact after which a learner assumes that it was removed."""
 
 REPORT_TICKS, IDLE_REPORT_TICKS = 8, 40
@@ -120,7 +120,7 @@ class MembershipManager:
         """Each replica's applied configuration at the last membership check."""
         self._settled: set[GroupId] = set()
         """Groups that needed no action at the last check. They are checked less often."""
-        self._fitting: dict[GroupId, tuple[Configuration, int]] = {}
+        self._up_to_date: dict[GroupId, tuple[Configuration, int]] = {}
         """A cache of the Raft groups that were found to need no membership change. Maps each group
         to its configuration and the version of its desired member list at that time.
         """
@@ -135,9 +135,9 @@ class MembershipManager:
         unfinished membership change are checked.
         """
         self._ticks += 1
-        is_for_all = self._ticks >= self._next_check_at()
+        checks_all_groups = self._ticks >= self._next_check_at()
         self._balancing.tick()
-        if is_for_all:
+        if checks_all_groups:
             self._checked_at, self._seen_catalog = self._ticks, self._directory.catalog_index
             self._balance(outbox)
             self._describe(outbox)
@@ -152,7 +152,7 @@ class MembershipManager:
         replicas = [
             replica
             for group, replica in self._replicas.by_group.items()
-            if is_for_all or group not in self._settled
+            if checks_all_groups or group not in self._settled
         ]
         for replica in replicas:
             self._settled.add(replica.group)
@@ -162,9 +162,9 @@ class MembershipManager:
                 if before is not None and before is not replica.applied_configuration:
                     self._notify_removed(replica, before, outbox)
                 self._reconcile(replica, outbox)
-                if is_for_all:
+                if checks_all_groups:
                     self._report(replica, outbox)
-            elif self._is_gone(replica):
+            elif self._is_removed(replica):
                 self.end(replica, outbox)
         return replicas
 
@@ -205,7 +205,7 @@ class MembershipManager:
             return
         placement = catalog.placement(replica.group)
         configuration = replica.consensus.configuration
-        fitting, version = self._fitting.get(replica.group, (None, 0))
+        fitting, version = self._up_to_date.get(replica.group, (None, 0))
         if fitting is configuration and version == placement.version and not replica.gone:
             self._settled.add(replica.group)
             replica.waiting_for = ""
@@ -228,7 +228,7 @@ class MembershipManager:
             if not step.waiting:
                 self._settled.add(replica.group)
                 if replica.group != CATALOG_GROUP:
-                    self._fitting[replica.group] = configuration, placement.version
+                    self._up_to_date[replica.group] = configuration, placement.version
             return
         outcome = replica.reconfigure(step.configuration, self._directory.level)
         if isinstance(outcome, Entry):
@@ -352,7 +352,7 @@ class MembershipManager:
             key = self._secrets.randbytes(TOKEN_KEY_BYTES)
             self.call(Submission(set_token_key=SetTokenKey(key=key)), outbox)
 
-    def _is_gone(self, replica: Replica) -> bool:
+    def _is_removed(self, replica: Replica) -> bool:
         """Return whether `replica` was removed from its Raft group, or never became a member.
 
         A replica never becomes a member if the membership change that adds it is not committed.
@@ -367,19 +367,19 @@ class MembershipManager:
         # leader does not know the replica. That leader may add a new one with a higher id instead.
         report = None if catalog is None else catalog.roster.reports.get(replica.group)
         if report is None or (applied.voters and report.index <= index):
-            return applied.replica_of(self._identity) is None and self._is_forgotten(replica)
+            return applied.replica_of(self._identity) is None and self._is_orphaned(replica)
         is_member = self._identity in report.voters or self._identity in report.learners
         is_known = report.next_replica > replica.replica
-        return not is_member and (is_known or self._is_forgotten(replica))
+        return not is_member and (is_known or self._is_orphaned(replica))
 
-    def _is_forgotten(self, replica: Replica) -> bool:
+    def _is_orphaned(self, replica: Replica) -> bool:
         """Return whether `replica` is a learner that was probably removed from its Raft group,
-        because no leader has contacted it for ``FORGOTTEN_TIMEOUTS`` election timeouts.
+        because no leader has contacted it for ``ORPHAN_TIMEOUTS`` election timeouts.
 
         Always return False for the catalog (the metadata group).
         """
         is_voter = replica.replica in replica.consensus.configuration.all_voters()
-        timeout = FORGOTTEN_TIMEOUTS * self._config.election_ticks_max
+        timeout = ORPHAN_TIMEOUTS * self._config.election_ticks_max
         is_silent = replica.consensus.elapsed >= timeout
         # A result of True can cause the replica to be deleted. That is too risky for the catalog,
         # which may merely have no leader: a node that has deleted its catalog replica considers

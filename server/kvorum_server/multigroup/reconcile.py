@@ -164,10 +164,10 @@ def _with_voters(
     # When partitions move automatically, `seats` can change again before the previous change is
     # complete. A leaving voter may then have no named replacement, and would be removed before any
     # learner is ready. Keep enough leaving voters, preferably those that can serve.
-    going = [replica for replica in configuration.voters if replica not in voters]
-    going.sort(key=lambda replica: replica not in able)
-    short = min(voters_min, len(configuration.voters)) - len(voters) - len(ready)
-    voters = sorted((*voters, *ready, *going[: max(0, short)]))
+    leaving_voters = [replica for replica in configuration.voters if replica not in voters]
+    leaving_voters.sort(key=lambda replica: replica not in able)
+    shortfall = min(voters_min, len(configuration.voters)) - len(voters) - len(ready)
+    voters = sorted((*voters, *ready, *leaving_voters[: max(0, shortfall)]))
     if voters == sorted(configuration.voters):
         return Step(waiting=f"{' and '.join(behind)} must catch up first" if behind else "")
     if not voters:
@@ -212,8 +212,8 @@ def _with(
     """Return a copy of `configuration` whose only members are `voters`, `outgoing` (the old voters
     of a joint configuration) and `learners`.
     """
-    stay = {*voters, *outgoing, *learners}
-    members = tuple(member for member in configuration.members if member.replica in stay)
+    remaining = {*voters, *outgoing, *learners}
+    members = tuple(member for member in configuration.members if member.replica in remaining)
     return replace(
         configuration, voters=voters, outgoing=outgoing, learners=learners, members=members
     )

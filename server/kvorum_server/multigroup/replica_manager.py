@@ -288,7 +288,7 @@ class ReplicaManager:
         busy = [
             replica
             for replica in self._active.values()
-            if replica.has_work or (replica.has_due_backlog and not self._is_held_up(replica))
+            if replica.has_work or (replica.has_due_backlog and not self._must_delay_apply(replica))
         ]
         # Rotate the order, because all groups share the turn's budget.
         self._active = {replica.group: replica for replica in busy[1:] + busy[:1]}
@@ -307,17 +307,17 @@ class ReplicaManager:
         applying = []
         for replica in self._active.values():
             if replica.has_due_backlog:
-                held_up = leaving or self._is_held_up(replica)
+                must_delay_apply = leaving or self._must_delay_apply(replica)
                 # While the storage engine has too many unflushed rows, a follower applies nothing.
                 # A leader keeps applying, and rejects new client requests instead.
                 if self._engine_is_behind and not replica.is_leader:
                     continue
-                if not held_up or not replica.wait_with_backlog():
+                if not must_delay_apply or not replica.postpone_backlog():
                     replica.apply(outbox)
                     applying.append(replica)
         return applying
 
-    def _is_held_up(self, replica: Replica) -> bool:
+    def _must_delay_apply(self, replica: Replica) -> bool:
         return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
@@ -513,7 +513,7 @@ class ReplicaManager:
         self.checkpoints.count(outbox.records)
         effects.flush = self.checkpoints.begin()
         outbox.into(effects)
-        effects.acts = self._auditor.take()
+        effects.audit_records = self._auditor.take()
         return effects
 
     # --- Ticks, disk space, leadership ---

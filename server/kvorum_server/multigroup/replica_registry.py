@@ -122,8 +122,8 @@ class ReplicaRegistry:
             self._unwritten += records
         machine = self._make_machine(group, recovered.space)
         applied = machine.status().applied_index
-        promised = max(recovered.checkpoint_index, recovered.log_start[0])
-        if applied < promised and not recovered.state_lost:
+        applied_min = max(recovered.checkpoint_index, recovered.log_start[0])
+        if applied < applied_min and not recovered.state_lost:
             raise StateDamaged(group, applied, recovered.checkpoint_index)
         last_index = recovered.log_start[0] + len(recovered.entries)
         # Entries are always logged before they are applied, so the log must have lost data.

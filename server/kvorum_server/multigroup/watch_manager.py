@@ -78,8 +78,8 @@ class ConnectionWatches:
         # A client resumes a watch from its last reported position. Exclude a watch that started at
         # a later position without a start revision: its client would otherwise resume too early,
         # and receive events from before the watch was created.
-        not_yet = [one.number - 1 for one in watches if one.began_at > position]
-        return position, min([self.newest, *not_yet])
+        id_limits = [one.number - 1 for one in watches if one.began_at > position]
+        return position, min([self.newest, *id_limits])
 
 
 class WatchManager:
@@ -292,7 +292,7 @@ class WatchManager:
             return
         for group, watches in list(self._groups.items()):
             changes = self._changes(group)
-            if changes is None or self._is_cut_off(group, now):
+            if changes is None or self._is_isolated(group, now):
                 self._end(group, outbox)
             elif watches.members:
                 self._advance(group, watches, changes, outbox)
@@ -328,7 +328,7 @@ class WatchManager:
             return None
         return replica.machine.changes if isinstance(replica.machine, KvMachine) else None
 
-    def _is_cut_off(self, group: GroupId, now: int) -> bool:
+    def _is_isolated(self, group: GroupId, now: int) -> bool:
         """Return whether more than ``watch_silence_ms_max`` has passed since this node's replica of
         `group` was last known to be up to date with its leader.
 

@@ -74,8 +74,8 @@ class Health:
         self._manager = manager
         self._joins = joins
         self._grace_seconds = FAILOVERS * config.election_ticks_max * config.tick_ms / 1000
-        self._led_at: float | None = None
-        self._is_led = False
+        self._leader_seen_at: float | None = None
+        self._has_recent_leader = False
         # Long election timeouts imply rare heartbeats, which report the lag of an idle replica.
         self._catch_up = CatchUp(max(CAUGHT_UP_SECONDS, self._grace_seconds))
         self._has_served = False
@@ -95,10 +95,12 @@ class Health:
         whether the node is ready.
         """
         if self._has_leader():
-            self._led_at = now
-        self._is_led = self._led_at is not None and now - self._led_at <= self._grace_seconds
+            self._leader_seen_at = now
+        self._has_recent_leader = (
+            self._leader_seen_at is not None and now - self._leader_seen_at <= self._grace_seconds
+        )
         # A node that was isolated may have missed writes, so it must catch up again.
-        required = self._required() if self._is_led else set()
+        required = self._required() if self._has_recent_leader else set()
         replicas = self._manager.replicas
         self._catch_up.update({group: replicas[group] for group in required & replicas.keys()}, now)
         is_ready = not any(check.fails_probe for check in self.checks())
@@ -122,7 +124,10 @@ class Health:
         is_stopping = self.is_stopping or self._manager.stopping
         return (
             Check("member", self._membership_failure()),
-            Check("leader", "" if self._is_led else "no contact with a leader; is there a quorum?"),
+            Check(
+                "leader",
+                "" if self._has_recent_leader else "no contact with a leader; is there a quorum?",
+            ),
             # A node with a full disk must stay reachable, so that clients can delete keys.
             Check(
                 "disk",

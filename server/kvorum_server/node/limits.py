@@ -21,7 +21,7 @@ from kvorum_server.config import GIB, KIB, UINT32_MAX, UINT64_MAX, Config
 from kvorum_server.options import amount_of
 from kvorum_server.peers.peer_frames import FRAME_BYTES_MAX, PEER_MESSAGE_BYTES_MAX
 
-HEADS_BYTES = 64 * KIB
+HEADER_MARGIN_BYTES = 64 * KIB
 """A margin, in bytes, for the headers of messages and log entries. For example, ``log_bytes_max``
 must exceed the size of the largest log entry by this margin.
 """
@@ -34,7 +34,7 @@ TTL_MS_MAX = 1 << 62
 current time plus the TTL and must fit in 63 bits, so each of the two gets half of that range.
 """
 
-LONG_TICKS_MIN = 20
+TIMEOUT_TICKS_ASSUMED = 20
 """The number of ticks whose total duration, in milliseconds, must fit in 32 bits. This sets the
 upper bound of the ``tick_ms`` option. If ``election_ticks_min`` is lower, it is used instead.
 
@@ -51,8 +51,8 @@ class LargestMessages:
     # Messages are batched into frames, and a frame accepts more messages until it reaches its
     # target size, FRAME_BYTES_MAX. The last message can therefore follow almost that many bytes,
     # and the whole frame must still fit within the receiver's hard limit.
-    of_nodes: int = PEER_MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES
-    of_clients: int = MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADS_BYTES
+    of_nodes: int = PEER_MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADER_MARGIN_BYTES
+    of_clients: int = MESSAGE_BYTES_MAX - FRAME_BYTES_MAX - HEADER_MARGIN_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,15 +75,15 @@ def _largest_entry(config: Config) -> int:
     return max(config.entry_bytes_max, config.request_bytes_max)
 
 
-def _fixed(option: str, most: int, reason: str) -> Bound:
-    return Bound(option, lambda _config, _largest: most, reason)
+def _fixed(option: str, maximum: int, reason: str) -> Bound:
+    return Bound(option, lambda _config, _largest: maximum, reason)
 
 
 _IN_RECORD = "the bootstrap record cannot store a larger number"
 _IN_LEASE = "a lease row cannot store a later expiry"
 _IN_STATUS = "a longer election timeout does not fit in the status"
 
-FIELDS = (
+FORMAT_BOUNDS = (
     _fixed("weight", UINT32_MAX, "the peer handshake cannot carry a larger number"),
     _fixed("session_window", UINT32_MAX, "a larger number cannot be sent to clients"),
     _fixed("session_idle_ms", UINT64_MAX, _IN_RECORD),
@@ -98,7 +98,7 @@ FIELDS = (
     _fixed("block_cache_bytes", 1 << 63, "RocksDB does not support a larger cache"),
     Bound(
         "tick_ms",
-        lambda config, _: UINT32_MAX // min(config.election_ticks_min, LONG_TICKS_MIN),
+        lambda config, _: UINT32_MAX // min(config.election_ticks_min, TIMEOUT_TICKS_ASSUMED),
         _IN_STATUS,
     ),
     Bound("heartbeat_ticks", lambda config, _: (UINT32_MAX // config.tick_ms - 1) // 2, _IN_STATUS),
@@ -151,7 +151,7 @@ AT_MOST = (
 AT_LEAST = (
     Bound(
         "log_bytes_max",
-        lambda config, _: _largest_entry(config) + HEADS_BYTES,
+        lambda config, _: _largest_entry(config) + HEADER_MARGIN_BYTES,
         "an entry may be as large as entry_bytes_max and request_bytes_max",
     ),
     Bound(
@@ -175,7 +175,7 @@ def make_consistent(config: Config) -> tuple[Config, list[str]]:
     >>> config.append_bytes_max >> 20, notes[0].partition(",")[0]
     (14, 'append_bytes_max is 64MiB; using 15296KiB instead')
     """
-    config, notes = clamp(config, FIELDS + AT_MOST, min)
+    config, notes = clamp(config, FORMAT_BOUNDS + AT_MOST, min)
     config, more = clamp(config, AT_LEAST, max)
     return config, notes + more
 
@@ -199,6 +199,6 @@ def clamp(
         if value != configured:
             change: dict[str, Any] = {name: value}
             config = replace(config, **change)
-            was, is_now = amount_of(name, configured), amount_of(name, value)
-            notes.append(f"{name} is {was}; using {is_now} instead, because {bound.reason}")
+            old_text, new_text = amount_of(name, configured), amount_of(name, value)
+            notes.append(f"{name} is {old_text}; using {new_text} instead, because {bound.reason}")
     return config, notes

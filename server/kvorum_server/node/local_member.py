@@ -194,12 +194,12 @@ class LocalMember:
         `known` holds the members' stored addresses.
         """
         own = next((one.address for one in known if one.identity == self._manager.identity), "")
-        here = self._config.listen
+        listen_address = self._config.listen
         return tuple(
             Contact(own, one.name, one.identity)
             for one in known
-            if one.address == here
-            and own not in ("", here)
+            if one.address == listen_address
+            and own not in ("", listen_address)
             and one.identity != self._manager.identity
         )
 
@@ -257,7 +257,7 @@ class LocalMember:
         )
 
 
-def named_others(config: Config) -> tuple[str, ...]:
+def configured_peer_addresses(config: Config) -> tuple[str, ...]:
     """Return the configured addresses of the other nodes."""
     joins = parse_addresses(config.join)
     return joins or _others_in(_initial_cluster_of(config), config.name)
@@ -268,13 +268,15 @@ def _initial_cluster_of(config: Config) -> InitialCluster | None:
 
 
 def _members_at(
-    places: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
+    named_addresses: Iterable[tuple[str, str]], identities: Mapping[str, NodeId]
 ) -> tuple[Contact, ...]:
     """Convert (node name, address) pairs to ``Contact`` objects, which describe peers to connect
     to. Skip the names that have no node id in `identities`.
     """
     return tuple(
-        Contact(address, name, identities[name]) for name, address in places if name in identities
+        Contact(address, name, identities[name])
+        for name, address in named_addresses
+        if name in identities
     )
 
 

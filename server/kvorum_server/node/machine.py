@@ -16,11 +16,11 @@ class ClockSteps:
     The node does not depend on the wall clock, but certificates, logs and backups do.
     """
 
-    def __init__(self, wall: float, steady: float) -> None:
-        self._offset = wall - steady
+    def __init__(self, wall: float, monotonic: float) -> None:
+        self._offset = wall - monotonic
         self.count = 0
 
-    def check(self, wall: float, steady: float) -> float:
+    def check(self, wall: float, monotonic: float) -> float:
         """Return the seconds by which the system time has jumped relative to a monotonic clock.
         Each jump is reported once. Return 0 if there is no new jump of at least ``STEP_SECONDS``.
 
@@ -28,7 +28,7 @@ class ClockSteps:
         >>> steps.check(1001.0, 6.0), steps.check(1062.0, 7.0), steps.count
         (0.0, 60.0, 1)
         """
-        step = wall - steady - self._offset
+        step = wall - monotonic - self._offset
         if abs(step) < STEP_SECONDS:
             return 0.0
         self._offset += step

@@ -55,7 +55,7 @@ from kvorum_server.node.certificates import Certificates
 from kvorum_server.node.cycle_collector import CycleCollector
 from kvorum_server.node.health import Absences, Health
 from kvorum_server.node.last_backups import LastBackups
-from kvorum_server.node.local_member import LocalMember, named_others
+from kvorum_server.node.local_member import LocalMember, configured_peer_addresses
 from kvorum_server.node.logs import get_logger
 from kvorum_server.node.machine import ClockSteps
 from kvorum_server.node.node_core import NodeCore
@@ -182,7 +182,7 @@ class Node:
         """Open the write-ahead log and the storage engine. Raise StorageError on failure."""
         opened, engine, manager = open_directory(
             self.config,
-            may_join=bool(named_others(self.config) or self.config.discovery_srv),
+            may_join=bool(configured_peer_addresses(self.config) or self.config.discovery_srv),
             moved=self._state_moved,
         )
         resources.callback(opened.close)
@@ -257,7 +257,7 @@ class Node:
         core.start(boot_time())
         self._guard(self._check_health)
         self._guard(self._check_directory)
-        self._warn_of_slowness()
+        self._warn_about_performance()
         self._log.info("serving", address=self.config.listen, identity=f"{manager.identity:016x}")
         return server
 
@@ -351,28 +351,32 @@ class Node:
         resources.callback(self._audit.close)
         return self._audit.write
 
-    def _write_audit_records(self, acts: Sequence[AuditRecord]) -> None:
+    def _write_audit_records(self, records: Sequence[AuditRecord]) -> None:
         """Write the given records to the audit log, each with the client's user name and address.
         Do nothing if the audit log is disabled.
         """
         if self._audit is not None:
-            for act in acts:
-                caller = self.core.clients.caller_of(act.connection)
-                proved = "" if caller is None else caller.names.user
+            for record in records:
+                caller = self.core.clients.caller_of(record.connection)
+                certified_user = "" if caller is None else caller.names.user
                 address, via = "" if caller is None else caller.address, ""
                 # Without TLS any client can claim to be a node, so `via` records the real sender.
-                if act.origin and caller is not None and (caller.names.node or self._tls is None):
-                    user, origin = parse_origin(act.origin)
+                if (
+                    record.origin
+                    and caller is not None
+                    and (caller.names.node or self._tls is None)
+                ):
+                    user, origin = parse_origin(record.origin)
                     address, via = shorten(origin), address
-                    proved = user if caller.names.node else ""
+                    certified_user = user if caller.names.node else ""
                 self._audit.write(
-                    user=self.core.manager.access.name_of(act.user) or proved,
+                    user=self.core.manager.access.name_of(record.user) or certified_user,
                     address=address,
                     via=via,
-                    act=act.what,
-                    about=act.about,
-                    outcome=act.outcome,
-                    reason=act.reason,
+                    act=record.what,
+                    about=record.about,
+                    outcome=record.outcome,
+                    reason=record.reason,
                 )
 
     def _hosts(self) -> set[str]:
@@ -385,7 +389,7 @@ class Node:
             *map(str.strip, config.http_hosts.split(","))
         }
 
-    def _warn_of_slowness(self) -> None:
+    def _warn_about_performance(self) -> None:
         if reason := checksum_warning():
             self._log.warning("slow checksums", reason=reason)
         if warning := compilation_warning():
@@ -485,11 +489,11 @@ class Node:
     def _turn(self, due_at: float) -> None:
         begun_at = boot_time()
         effects = self.core.turn(begun_at, begun_at - due_at)
-        for _ in self.core.carry_out(effects):
+        for _ in self.core.perform_effects(effects):
             pass
         ended_at = boot_time()
         self._instruments.record_turn(effects, begun_at, ended_at)
-        self._write_audit_records(effects.acts)
+        self._write_audit_records(effects.audit_records)
         self._slow_requests.check(effects.served, ended_at)
         self._close_revoked()
 

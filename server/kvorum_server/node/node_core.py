@@ -49,7 +49,7 @@ frequent because writes could use up the remaining space within a second.
 
 SHORTAGE_BYTES = 512 * MIB
 
-MEETING_TICKS = 10 * SECOND_TICKS
+ADDRESS_GRACE_TICKS = 10 * SECOND_TICKS
 """The number of ticks after startup during which this node does not take over an address that is
 registered for another member. This gives that member time to connect and show that it still uses
 the address.
@@ -138,7 +138,7 @@ class NodeCore:
         """The number of the next tick, the number of the tick that last ran the periodic checks,
         and the time in seconds at which the tick timer fires next.
         """
-        self._turn_is_due = self._has_news = self._has_announced = self._has_warned = False
+        self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
         self._rival = ""
         self._sent_log_end = Position(0, 0)
         self.free_bytes = 0
@@ -220,7 +220,7 @@ class NodeCore:
 
     def turn(self, now: float, waited: float = 0.0) -> Effects:
         """Process this node's queued events, such as peer messages and client requests. Return the
-        resulting messages and disk writes, which the caller must pass to :meth:`carry_out`.
+        resulting messages and disk writes, which the caller must pass to :meth:`perform_effects`.
 
         `now` is the monotonic time in seconds. `waited` is the number of seconds since this call
         was scheduled.
@@ -233,7 +233,7 @@ class NodeCore:
         self._wake_when_due()
         return effects
 
-    def carry_out(self, effects: Effects) -> Iterator[str]:
+    def perform_effects(self, effects: Effects) -> Iterator[str]:
         """Send the peer messages and client replies that the replicas have produced (`effects`),
         and start their disk writes.
 
@@ -258,7 +258,7 @@ class NodeCore:
             self._flush = effects.flush
             self._flush_if_it_fits()
         for transition in effects.transitions:
-            self._has_news = True
+            self._hello_is_stale = True
             self._log.info(
                 transition.name,
                 group=transition.group,
@@ -349,10 +349,10 @@ class NodeCore:
         )
         self.log_writer.tick(now)
         self._flush_if_it_fits()
-        if (self._has_news or self._is_due(HELLO_TICKS)) and self._hello.refresh():
+        if (self._hello_is_stale or self._is_due(HELLO_TICKS)) and self._hello.refresh():
             self.peers.refresh()
             self.sessions.announce()
-        self._has_news = False
+        self._hello_is_stale = False
         self.clients.expire_tokens()
         if self.clients.accounts_changed():
             self.sessions.revalidate()
@@ -381,8 +381,8 @@ class NodeCore:
             _, known = self.manager.directory.addresses()[self.manager.identity]
             # Do not resend an address that the cluster already has: that would undo 'kvorum member
             # move'.
-            is_news = address != known and not self._is_taken(address)
-            self.manager.moved_to(address if is_news else "")
+            should_announce = address != known and not self._is_taken(address)
+            self.manager.moved_to(address if should_announce else "")
             if not self._has_warned:
                 self._has_warned = True
                 self._warn_once(address)
@@ -396,7 +396,7 @@ class NodeCore:
             if known == address and identity != self.manager.identity:
                 hello = self.peers.hellos.get(identity)
                 if hello is None:
-                    return self._ticks < MEETING_TICKS
+                    return self._ticks < ADDRESS_GRACE_TICKS
                 if hello.address == address:
                     self._warn_of_rival(name, address)
                     return True

@@ -194,9 +194,9 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
             found.append(
                 f"group {group}: rebuilding the state; waiting for a snapshot from the leader"
             )
-        verdict = replica.state_check.last_result
-        if replica.is_leader and verdict is not None and verdict.differs:
-            found.append(f"group {group}: {verdict.describe()}")
+        check_result = replica.state_check.last_result
+        if replica.is_leader and check_result is not None and check_result.differs:
+            found.append(f"group {group}: {check_result.describe()}")
     return found
 
 
@@ -204,7 +204,7 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
     """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
-    verdict = replica.state_check.last_result
+    check_result = replica.state_check.last_result
     compared_index, compared_log_time = replica.state_check.agreed_at
     configuration = status.configuration
     voters = len(configuration.voters)
@@ -229,8 +229,8 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
         rebuilding=replica.consensus.rebuilding,
         compared_index=compared_index,
         compared_log_time=compared_log_time,
-        comparison="" if verdict is None else verdict.describe(),
-        differs=verdict is not None and verdict.differs,
+        comparison="" if check_result is None else check_result.describe(),
+        differs=check_result is not None and check_result.differs,
         replicas=replica_statuses(status),
         waiting=replica.waiting_for if replica.is_leader else "",
         write_quorum=write_quorum(configuration, voters),

@@ -39,7 +39,7 @@ from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, ReplicaId
 
 FLUSH_BYTES = 64 * MIB
 """The amount of row data to buffer in memory between flushes."""
-HELD_ROWS_MAX = 200_000
+BUFFERED_ROWS_MAX = 200_000
 """The maximum number of rows to buffer in memory during a restore. When the buffer reaches this
 size, the rows are written to disk.
 """
@@ -95,7 +95,7 @@ class BackupLoader:
         self._revision_min = revision_min
         self._report = report
         self._partitions = len(groups) - 1
-        self._is_same = self._partitions == reader.header.partitions
+        self._has_same_partitions = self._partitions == reader.header.partitions
         """Whether the restored cluster has as many partitions as the backup. If so, every key stays
         in the same Raft group.
         """
@@ -176,7 +176,7 @@ class BackupLoader:
         if reason is not None:
             raise self._damaged(reason)
         self._old_leases.update((lease.lease, lease) for lease in leases)
-        if self._is_same:
+        if self._has_same_partitions:
             self._leases[saved.group] = self._old_leases
 
     def _load_items(self, engine: RocksEngine, saved: BackupGroup, block: ItemsBlock) -> None:
@@ -187,14 +187,14 @@ class BackupLoader:
         if not items:
             return
         self._last_key = items[-1].key
-        for group, its_items in self._spread(saved.group, items).items():
+        for group, group_items in self._spread(saved.group, items).items():
             restored = self.groups[group]
             if restored.replica is not None:
                 level = self._reader.header.level
-                self._write(engine, restored_items(restored.space, its_items, level))
-                self._items += len(its_items)
+                self._write(engine, restored_items(restored.space, group_items, level))
+                self._items += len(group_items)
         self._unflushed_bytes += len(block.payload)
-        if self._unflushed_bytes >= FLUSH_BYTES or len(self._small_rows) >= HELD_ROWS_MAX:
+        if self._unflushed_bytes >= FLUSH_BYTES or len(self._small_rows) >= BUFFERED_ROWS_MAX:
             self._flush(engine)
 
     def _write(self, engine: RocksEngine, rows: dict[bytes, bytes | None]) -> None:
@@ -222,7 +222,7 @@ class BackupLoader:
 
         If the number of partitions changes, the items get new lease ids.
         """
-        if self._is_same:
+        if self._has_same_partitions:
             return {old_group: list(items)}
         spread: dict[GroupId, list[BackupItem]] = {}
         for item in items:
@@ -241,7 +241,7 @@ class BackupLoader:
         # If the number of partitions changes, a new partition gets items from several old ones. Its
         # revision, log index, term and timestamp must not go backwards, so they are based on the
         # highest values of all old partitions.
-        farthest = BackupGroup(
+        maxima = BackupGroup(
             revision=max(saved.revision for saved in self._saved.values()),
             index=max(saved.index for saved in self._saved.values()),
             term=max(saved.term for saved in self._saved.values()),
@@ -250,7 +250,7 @@ class BackupLoader:
         for group, restored in self.groups.items():
             if group == CATALOG_GROUP:
                 continue
-            saved = self._saved[group] if self._is_same else farthest
+            saved = self._saved[group] if self._has_same_partitions else maxima
             meta = restored_meta(saved, self._bump, self._revision_min)
             meta.format = rows_format(self._reader.header.level)
             self.groups[group] = dataclasses.replace(restored, meta=meta)

@@ -86,7 +86,7 @@ class LogCheck:
         self.entries += len(record.entries)
         for entry in record.entries:
             self.locations[record.group, entry.index] = location
-            reason = entry_fault(entry)
+            reason = entry_error(entry)
             if reason is not None:
                 message = f"entry {entry.index} of group {record.group} {reason}"
                 self.findings.add(*location, message)
@@ -129,16 +129,16 @@ def newest_configuration(replica: RecoveredReplica) -> Configuration:
     not committed.
     """
     for entry in reversed(replica.entries):
-        if entry.kind is EntryKind.CONFIGURATION and entry_fault(entry) is None:
+        if entry.kind is EntryKind.CONFIGURATION and entry_error(entry) is None:
             return Configuration.decode(entry.payload)
     return replica.configuration
 
 
-def entry_fault(entry: Entry) -> str | None:
+def entry_error(entry: Entry) -> str | None:
     """Return an error message if the payload of `entry` does not match the entry's kind (commands,
     configuration or no-op). Return None if the payload is valid.
 
-    >>> entry_fault(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
+    >>> entry_error(Entry(1, 1, EntryKind.CONFIGURATION, 0, 1, b"\\xff"))
     'does not parse as a configuration'
     """
     try:

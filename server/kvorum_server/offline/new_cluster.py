@@ -115,20 +115,20 @@ def force_new_cluster(
                 "start it normally"
             )
         old = Bootstrap.FromString(state.bootstrap)
-        holding = _inspect_survivor(data, old, check)
-        typed = confirm(warning_text(old, holding))
-        if typed.strip() != old.cluster_id.hex():
+        survivor_state = _inspect_survivor(data, old, check)
+        confirmation = confirm(warning_text(old, survivor_state))
+        if confirmation.strip() != old.cluster_id.hex():
             raise ToolError(
-                f"the confirmation {typed.strip()!r} is not the id of the cluster; nothing was "
-                "changed"
+                f"the confirmation {confirmation.strip()!r} is not the id of the cluster; "
+                "nothing was changed"
             )
-        records = _replacement_records(holding.recreated, check)
+        records = _replacement_records(survivor_state.recreated, check)
         # The clock may be behind the one used by an earlier recovery.
-        revision = revision_after(holding.revision, revision)
-        replicas = {**holding.held, **holding.recreated}
-        records += recovery(old, holding.survivor, replicas, new_cluster_id, revision)
+        revision = revision_after(survivor_state.revision, revision)
+        replicas = {**survivor_state.held, **survivor_state.recreated}
+        records += recovery(old, survivor_state.survivor, replicas, new_cluster_id, revision)
         write_records(disk, records)
-    write_lost_nodes(data, holding.others)
+    write_lost_nodes(data, survivor_state.others)
     return (
         f"this node is the first one of the new cluster {new_cluster_id.hex()}; start it with its "
         "previous options, check its data, then add other nodes with empty directories: kvorum "
@@ -478,14 +478,17 @@ def _end_of(replica: RecoveredReplica) -> Entry:
 # --- Operator warning ---
 
 
-def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
+def warning_text(old: Bootstrap, survivor_state: SurvivorState) -> str:
     """Return the data loss warning that the operator must confirm before a new cluster is created
     from one surviving node.
     """
-    own, other_names = holding.survivor.name, ", ".join(sorted(holding.others)) or "none"
-    torn = list(holding.transactions[:TRANSACTIONS_SHOWN_MAX])
-    if len(holding.transactions) > len(torn):
-        torn.append(f"and {len(holding.transactions) - len(torn)} transactions more")
+    own, other_names = (
+        survivor_state.survivor.name,
+        ", ".join(sorted(survivor_state.others)) or "none",
+    )
+    torn = list(survivor_state.transactions[:TRANSACTIONS_SHOWN_MAX])
+    if len(survivor_state.transactions) > len(torn):
+        torn.append(f"and {len(survivor_state.transactions) - len(torn)} transactions more")
     upgrade = [
         "",
         f"The new cluster has feature level {FEATURE_LEVEL}: older releases cannot be part of it.",
@@ -498,13 +501,17 @@ def warning_text(old: Bootstrap, holding: SurvivorState) -> str:
             f"its other nodes: {other_names}",
             "",
             "ACKNOWLEDGED WRITES MAY BE LOST if only the other nodes stored them:",
-            *(f"  {line}" for replica in holding.held.values() for line in _loss_lines(replica)),
+            *(
+                f"  {line}"
+                for replica in survivor_state.held.values()
+                for line in _loss_lines(replica)
+            ),
             *(
                 f"  group {group}: EVERYTHING; it has no replica here and is recreated empty"
-                for group in holding.recreated
+                for group in survivor_state.recreated
             ),
             *(f"  {line}" for line in torn),
-            *(upgrade if holding.level < FEATURE_LEVEL else ()),
+            *(upgrade if survivor_state.level < FEATURE_LEVEL else ()),
             "",
             f"NEVER START THE OTHER NODES AGAIN with their data ({other_names}): they would "
             "continue",

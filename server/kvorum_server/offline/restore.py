@@ -323,12 +323,12 @@ def _print_progress(items: int, read_bytes: int) -> None:
     print(json.dumps({"items": items, "read_bytes": read_bytes}), flush=True)
 
 
-def _number(least: int, most: int) -> Callable[[str], int]:
+def _number(minimum: int, maximum: int) -> Callable[[str], int]:
     def number(word: str) -> int:
-        if not (word.isascii() and word.isdigit() and least <= int(word) <= most):
+        if not (word.isascii() and word.isdigit() and minimum <= int(word) <= maximum):
             raise argparse.ArgumentTypeError(
-                f"the option's value {word!r} is invalid; it must be a number from {least} to "
-                f"{most}"
+                f"the option's value {word!r} is invalid; it must be a number from {minimum} to "
+                f"{maximum}"
             )
         return int(word)
 

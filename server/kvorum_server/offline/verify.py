@@ -44,7 +44,7 @@ BAR_CELLS = 30
 Progress = Callable[[str, int, int], None]
 """A callback that receives a label, the amount done, and the total (0 if unknown)."""
 
-_PLACE = re.compile(r"(\d+\.sst) offset (\d+)")
+_FILE_AND_OFFSET = re.compile(r"(\d+\.sst) offset (\d+)")
 _COPIED = ("CURRENT", "rocksdict-config.json")
 """The names of the database files that are copied, instead of linked, into the temporary directory
 in which ``verify`` opens the database. The RocksDB binding rewrites these files, and the originals
@@ -136,10 +136,10 @@ def show_entry(data: Path, group: GroupId, index: int) -> str:
         held = check.reading.entries.get(group, [])
         entry = next((entry for entry in held if entry.index == index), None)
         if entry is None:
-            there = f"{held[0].index} to {held[-1].index}" if held else "none"
+            available = f"{held[0].index} to {held[-1].index}" if held else "none"
             raise ConfigError(
                 f"the write-ahead log has no entry {index} of group {group}; available entries: "
-                f"{there}"
+                f"{available}"
             )
         file, offset = check.locations[group, index]
         damage = [f"damage: {finding.line()}" for finding in findings.kept]
@@ -303,7 +303,7 @@ def _report_engine_error(damage: EngineDamage, findings: Findings) -> None:
     """Report a RocksDB error as corruption, with the file and block offset if its message contains
     them.
     """
-    place = _PLACE.search(damage.reason)
+    place = _FILE_AND_OFFSET.search(damage.reason)
     reason = damage.reason.replace(damage.directory, STATE_DIRECTORY).strip()
     if place is None:
         findings.add(STATE_DIRECTORY, None, reason)

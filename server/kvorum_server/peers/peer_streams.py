@@ -181,8 +181,8 @@ class Dialling:
         if self._wanted is None:
             self._streams.stop_dialling(self._address, self._lost)
             return None
-        has_kept = bool(self._lost) and not self._streams.is_connected(self._wanted)
-        if has_kept or self._streams.has_to_dial(self._wanted):
+        must_redial = bool(self._lost) and not self._streams.is_connected(self._wanted)
+        if must_redial or self._streams.has_to_dial(self._wanted):
             return 0.0
         # The peer should open the connection, but it may have a wrong address for this node. This
         # node therefore tries too, soon after startup and then periodically.
@@ -312,8 +312,8 @@ class PeerStreams:
 
     def without_stream(self, members: Sequence[Contact]) -> list[str]:
         """Return the names of the `members`, other than this node, that are not connected."""
-        there = {self._member.introduction().identity, *self._streams}
-        return [one.name for one in members if one.identity not in there]
+        connected = {self._member.introduction().identity, *self._streams}
+        return [one.name for one in members if one.identity not in connected]
 
     # --- Sending ---
 

@@ -76,7 +76,7 @@ therefore set afterwards, through a log entry.
 BACKUP_TIMES_LEVEL = 5
 """The lowest feature level at which the catalog stores the times of backups."""
 
-_NAMED = ("set_member", "add_member", "replace_member", "join_member")
+_COMMANDS_WITH_ADDRESS = ("set_member", "add_member", "replace_member", "join_member")
 """The types of the commands that must include a node's name and address."""
 
 _USER_COMMANDS = frozenset(
@@ -198,7 +198,7 @@ class CatalogMachine:
                 "a command for the catalog (group 0) must not have a session or request id; it "
                 "is safe to retry without one"
             )
-        if arm in _NAMED:
+        if arm in _COMMANDS_WITH_ADDRESS:
             command = getattr(submission, arm)
             if not command.name or not command.address:
                 return _invalid("the command must specify the member's name and address")
@@ -395,7 +395,7 @@ class CatalogMachine:
                 roster.replace(submission.replace_member)
             case "join_member":
                 if submission.join_member.supported_level < self._level:
-                    raise CatalogRejection(self._too_old(submission.join_member.name))
+                    raise CatalogRejection(self._too_old_message(submission.join_member.name))
                 roster.join(submission.join_member, index)
             case "promote_member":
                 roster.promote(submission.promote_member.name, index)
@@ -413,7 +413,7 @@ class CatalogMachine:
                 self.accounts.forget_tokens()
                 self._write_users(before, self.accounts)
 
-    def _too_old(self, name: str) -> str:
+    def _too_old_message(self, name: str) -> str:
         return f"{name} does not support level {self._level} of this cluster: upgrade that node"
 
     def _set_member(self, described: SetMember) -> None:
@@ -427,7 +427,7 @@ class CatalogMachine:
                 "of this cluster"
             )
         if described.supported_level < self._level:
-            raise CatalogRejection(self._too_old(described.name))
+            raise CatalogRejection(self._too_old_message(described.name))
         other = self.roster.named(described.name)
         if other is not None and other.identity != described.identity:
             raise CatalogRejection(

@@ -38,7 +38,7 @@ def ring_nodes(
     """
     holders = {identity for group in _partitions(roster) for identity in _voters(group)}
     staying: list[RingNode] = []
-    going: list[RingNode] = []
+    departing: list[RingNode] = []
     for identity, member in sorted(roster.members.items()):
         if member.learner:
             continue
@@ -46,18 +46,18 @@ def ring_nodes(
         node = RingNode(
             identity, member.ring_number, member.zone, member.weight or 1, accepts=accepts
         )
-        ends = member.leaving_since or member.draining or identity in lost
+        is_departing = member.leaving_since or member.draining or identity in lost
         # A member that is briefly absent or has a full disk stays on the ring if it has replicas.
         # It keeps those replicas, so a restart moves no data.
-        if ends or (not accepts and identity not in holders):
-            going.append(node)
+        if is_departing or (not accepts and identity not in holders):
+            departing.append(node)
         else:
             staying.append(node)
     # If too few nodes would remain, all nodes keep their replicas.
     if len(staying) < replicas:
         staying += [
             RingNode(node.identity, node.number, node.zone, node.weight, accepts=False)
-            for node in going
+            for node in departing
             if node.identity in holders
         ]
     return tuple(staying)

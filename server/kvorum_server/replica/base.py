@@ -13,7 +13,7 @@ from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Transition
 from kvorum_server.replica.outbox import Outbox
-from kvorum_server.replica.timing import LogMoments
+from kvorum_server.replica.timing import LogTimings
 from kvorum_server.state_machine import StateMachine
 from kvorum_server.types import (
     CATALOG_GROUP,
@@ -62,7 +62,7 @@ class ReplicaBase:
         self.leader_address = leader_address
         status = machine.status()
         self.applied = (status.applied_index, status.applied_term)
-        self.log_moments = LogMoments()
+        self.log_timings = LogTimings()
         self.disk_full = False
         self.free_bytes = self.resume_bytes = 0
         self.quota_rejection: str | None = None

@@ -57,7 +57,7 @@ from kvorum_server.types import (
     VoteRequest,
 )
 
-REQUESTS = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
+RAFT_REQUEST_TYPES = (PreVoteRequest, VoteRequest, AppendRequest, HeartbeatRequest)
 """The types of Raft requests that are checked for a removed sender. If the sender is no longer in
 the group, it gets a ``ReplicaRemoved`` response.
 """
@@ -165,7 +165,7 @@ class Replica(ReplicaBase):
         if identity is None:
             self._remember_sender(source, peer)
         message = envelope.message
-        if isinstance(message, REQUESTS) and self.applied_configuration.has_lost(source):
+        if isinstance(message, RAFT_REQUEST_TYPES) and self.applied_configuration.has_lost(source):
             self.send(source, ReplicaRemoved(source), outbox)
             return
         match message:
@@ -204,11 +204,11 @@ class Replica(ReplicaBase):
         their log is nearly up to date. Call only on the leader.
         """
         status = self.consensus.status()
-        enough = status.last_index - self._config.learner_lag_entries_max
+        caught_up_index = status.last_index - self._config.learner_lag_entries_max
         return {
             learner
             for learner in self.consensus.with_state().intersection(status.configuration.learners)
-            if status.matched.get(learner, 0) >= max(1, enough)
+            if status.matched.get(learner, 0) >= max(1, caught_up_index)
         }
 
     # --- The turn ---
@@ -261,7 +261,7 @@ class Replica(ReplicaBase):
                 or sum(len(entry.payload) for entry in self._committed) > BACKLOG_BYTES_MAX
             )
             if self.is_leader:
-                self.log_moments.committed(ready.committed[-1].index, outbox.moment)
+                self.log_timings.committed(ready.committed[-1].index, outbox.moment)
         for read in ready.reads:
             if read.index is None:
                 self.requests.reject_reads(read.token, outbox)
@@ -292,7 +292,7 @@ class Replica(ReplicaBase):
         if index:
             self.consensus.appended(index, term)
             if self.is_leader:
-                self.log_moments.durable(index, outbox.moment)
+                self.log_timings.durable(index, outbox.moment)
         if held.term == self.consensus.term:
             for target, message in held.messages:
                 self.send(target, message, outbox)
@@ -376,7 +376,7 @@ class Replica(ReplicaBase):
             or self.consensus.log_bytes > self._config.log_bytes_max  # to be compacted
         )
 
-    def wait_with_backlog(self) -> bool:
+    def postpone_backlog(self) -> bool:
         """Return True if this replica may delay applying its committed entries once more, so that
         it can apply a larger batch later. Each call counts as one delay, and ``BACKLOG_TURNS_MAX``
         delays are allowed.

@@ -417,7 +417,7 @@ class Requests:
         moments = (
             batch.arrived_at,
             batch.taken_at,
-            *replica.log_moments.of(replica.applied[0] + 1),
+            *replica.log_timings.of(replica.applied[0] + 1),
         )
         for connection, ids in batch.clients:
             end = position + len(ids)
@@ -457,7 +457,7 @@ class Requests:
         for admitted in self.follow_ups.values():
             self._own.subtract(admitted.ids)
         self.follow_ups.clear()
-        replica.log_moments.forget()
+        replica.log_timings.forget()
 
     def close(self, outbox: Outbox) -> None:
         """Fail all pending commands and queries, because the replica was removed."""

@@ -40,7 +40,7 @@ CHUNKS_PER_TIMEOUT = 4
 ``snapshot_timeout_ticks``. This keeps a throttled transfer from timing out.
 """
 
-WANT_TICKS = 8
+SNAPSHOT_REQUEST_TICKS = 8
 """The number of timer ticks between snapshot requests from a replica that has lost its state
 machine data.
 """
@@ -112,7 +112,7 @@ class SnapshotTransfers:
         """
         self.rebuilding: set[ReplicaId] = set()
         """Followers that need a snapshot because they lost their state, but not their log."""
-        self._want_ticks = 0
+        self._request_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
         self.engine_is_behind = False
@@ -132,7 +132,7 @@ class SnapshotTransfers:
         nothing if a snapshot is still being sent to `target`. Finished transfers are closed first,
         because a follower that has just installed a snapshot may already need a newer one.
         """
-        self._end_arrived()
+        self._finish_installed_transfers()
         if target in self._senders:
             return
         matched = self._replica.consensus.status().matched.get(target, 0)
@@ -159,7 +159,7 @@ class SnapshotTransfers:
         # snapshot has arrived. The transfer ends when the last chunk is acknowledged instead.
         self.rebuilding.add(target)
 
-    def _end_arrived(self) -> None:
+    def _finish_installed_transfers(self) -> None:
         matched = self._replica.consensus.status().matched
         for target, sender in list(self._senders.items()):
             if target not in self.rebuilding and matched.get(target, 0) >= sender.meta.index:
@@ -311,9 +311,9 @@ class SnapshotTransfers:
     def _request_snapshot(self, outbox: Outbox) -> None:
         """Periodically request a snapshot from the leader, unless one is being received."""
         replica = self._replica
-        self._want_ticks += 1
+        self._request_ticks += 1
         leader = replica.consensus.leader
-        is_due = self.receiver is None and self._want_ticks % WANT_TICKS == 0
+        is_due = self.receiver is None and self._request_ticks % SNAPSHOT_REQUEST_TICKS == 0
         if is_due and leader not in (None, replica.replica):
             replica.send(leader, SnapshotWanted(replica.consensus.term), outbox)
 
@@ -446,7 +446,7 @@ class SnapshotTransfers:
         if self._senders:
             self._refill_budget()
             # A transfer is complete when the follower acknowledges the snapshot's last log index.
-            self._end_arrived()
+            self._finish_installed_transfers()
             for target, sender in list(self._senders.items()):
                 # After `snapshot_timeout_ticks` without progress, the leader probes the follower
                 # again and sends a new snapshot if necessary.

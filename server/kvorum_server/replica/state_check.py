@@ -56,7 +56,7 @@ least ``LONG_HASH_FACTOR`` times the hashing time. Otherwise a large replica wou
 continuously, which adds latency and keeps RocksDB from deleting obsolete files.
 """
 
-SOON = 10
+RECHECK_DIVISOR = 10
 """After a mismatch, the interval until the next check is divided by this factor."""
 
 
@@ -344,12 +344,12 @@ class StateCheck:
     ) -> None:
         configuration = self._replica.consensus.configuration
         reported = self._hashes_at(own.index)
-        waits = any(
+        is_waiting = any(
             configuration.identity_of(other) in connected
             for other in configuration.replicas()
             if other != self._replica.replica and other not in reported
         )
-        if not waits or self._own_ticks >= WAIT_TICKS_MIN + 2 * self._hash_ticks:
+        if not is_waiting or self._own_ticks >= WAIT_TICKS_MIN + 2 * self._hash_ticks:
             self._compare(own, outbox)
 
     def _compare(self, own: StateHash, outbox: Outbox) -> None:
@@ -404,7 +404,7 @@ class StateCheck:
         if hash_ms > LONG_HASH_MS:
             interval_ms = max(interval_ms, LONG_HASH_FACTOR * hash_ms)
         if self.last_result is not None and self.last_result.differs:
-            return log_time - self._entry[1] >= interval_ms // SOON
+            return log_time - self._entry[1] >= interval_ms // RECHECK_DIVISOR
         if not self._entry[0]:
             # The first round after startup waits for one interval.
             self._entry = (0, self._entry[1] or log_time)

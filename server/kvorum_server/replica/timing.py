@@ -25,7 +25,7 @@ def errors_in(results: list[bytes]) -> int:
     return [result[:1] for result in results].count(ERROR)
 
 
-class LogMoments:
+class LogTimings:
     """Records when a leader's log entries were synced to its disk and when they were committed, for
     latency metrics.
     """

@@ -260,7 +260,7 @@ class DirectoryMonitor:
     """Detects that the node's open directories have been deleted, moved or mounted over."""
 
     def __init__(self, data: Path) -> None:
-        self._places = {
+        self._inodes = {
             path: _inode(path) for path in (data / LOG_DIRECTORY, data / STATE_DIRECTORY)
         }
 
@@ -268,7 +268,7 @@ class DirectoryMonitor:
         """Raise DirectoryGone if one of the monitored directories was deleted, moved or mounted
         over.
         """
-        for path, inode in self._places.items():
+        for path, inode in self._inodes.items():
             if _inode(path) != inode:
                 raise DirectoryGone(str(path))
 
@@ -322,7 +322,7 @@ def quarantine(data: Path, damage: WalDamage) -> Path:
     and completes the move into the same directory. A crash therefore never leaves the old RocksDB
     files in use without their log, or with a new log.
     """
-    target = _place(data)
+    target = _quarantine_path(data)
     target.mkdir(exist_ok=True)
     _sync(data)
     path = target / DAMAGE_FILE
@@ -421,7 +421,7 @@ def _move_files(state: Path, target: Path) -> Path:
     return target
 
 
-def _place(data: Path) -> Path:
+def _quarantine_path(data: Path) -> Path:
     """Return the path of the quarantine directory to which corrupt files should be moved, such as
     ``data / "quarantine-1"``. `data` is the node's data directory.
     """

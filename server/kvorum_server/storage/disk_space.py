@@ -42,8 +42,8 @@ def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int
         firsts = [file.first for file in lower]
         lasts = [file.last for file in lower]
         for file in upper:
-            met = lower[bisect_left(lasts, file.first) : bisect_right(firsts, file.last)]
-            largest = max(largest, file.size_bytes + _size(met))
+            overlapping = lower[bisect_left(lasts, file.first) : bisect_right(firsts, file.last)]
+            largest = max(largest, file.size_bytes + _size(overlapping))
     return largest
 
 

@@ -161,5 +161,5 @@ def _scan(
 ) -> Iterator[tuple[bytes, bytes]]:
     low = bisect_left(keys, start)
     high = bisect_left(keys, end)
-    places = range(high - 1, low - 1, -1) if reverse else range(low, high)
-    return ((keys[place], rows[keys[place]]) for place in places)
+    indexes = range(high - 1, low - 1, -1) if reverse else range(low, high)
+    return ((keys[index], rows[keys[index]]) for index in indexes)

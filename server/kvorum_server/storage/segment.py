@@ -47,7 +47,7 @@ _MAGIC = b"kvorumwl"
 _PREFIX = struct.Struct("<8sIQQ")
 _CRC = struct.Struct("<I")
 _SEALED = struct.Struct("<QQIB3xIQ")
-_PLACE_BYTES = 16
+_POSITION_BYTES = 16
 _HEAD = struct.Struct("<IIB3xIQ")
 _KIND_OFFSET = 8
 _START = struct.Struct("<Q")
@@ -162,7 +162,7 @@ def encode_write(at: Position, claim: Position, frames: Sequence[Frame]) -> byte
     for kind, group, replica, body in ((RecordKind.CLAIM, 0, 0, claim_body), *frames):
         sealed = _SEALED.pack(number, offset, len(body), kind, group, replica)
         parts.append(_CRC.pack(extend(extend(0, sealed), body)))
-        parts.append(sealed[_PLACE_BYTES:])
+        parts.append(sealed[_POSITION_BYTES:])
         parts.append(body)
         offset += _HEAD.size + len(body)
     return b"".join(parts)
@@ -181,7 +181,7 @@ def _frame_at(data: bytes, number: int, offset: int, end: int) -> Frame | None:
     body = data[start : start + size]
     sealed = _SEALED.pack(number, offset, size, kind, group, replica)
     # The checksum assumes that the three padding bytes are zero, so verify them.
-    if data[offset + _CRC.size : start] != sealed[_PLACE_BYTES:]:
+    if data[offset + _CRC.size : start] != sealed[_POSITION_BYTES:]:
         return None
     return (kind, group, replica, body) if checksum == extend(extend(0, sealed), body) else None
 

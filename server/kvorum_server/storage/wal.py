@@ -42,12 +42,12 @@ SPARE_SEGMENTS = 2
 files let the node still record operations that free space.
 """
 
-MOVED_PART = 4
+REWRITE_DIVISOR = 4
 """Limits the cost of freeing the oldest write-ahead log file, which requires copying the entries of
 the Raft groups that still need that file.
 
 Those entries may be spread over several files. They are copied only if these files make up at most
-``1 / MOVED_PART`` of the log's total size.
+``1 / REWRITE_DIVISOR`` of the log's total size.
 """
 
 
@@ -495,7 +495,7 @@ class WriteAheadLog:
         part = sum(held.size_bytes for held in holding)
         # This limits write amplification: entries are copied again only after the log has grown to
         # several times their size.
-        if part * MOVED_PART > sum(held.size_bytes for held in self._segments):
+        if part * REWRITE_DIVISOR > sum(held.size_bytes for held in self._segments):
             return frozenset(), []
         return groups, holding
 

@@ -131,25 +131,25 @@ class Connection:
             return
         # Connections from other nodes are always marked. Client connections are marked only up to a
         # quota of file descriptors. Further clients are served, but may be closed to make space.
-        if required is NoLogin.NODE_CERTIFICATE or self._unauthenticated.may_settle(self._entry):
-            self._settle()
+        if required is NoLogin.NODE_CERTIFICATE or self._unauthenticated.can_admit(self._entry):
+            self._mark_authenticated()
 
-    def _settle(self) -> None:
+    def _mark_authenticated(self) -> None:
         if not self._is_settled:
             self._is_settled = True
-            self._unauthenticated.settle(self._entry)
+            self._unauthenticated.mark_authenticated(self._entry)
             self.cancel_timeout()
 
     def ended(self) -> None:
         """Stop tracking this connection, which has closed, and remove it from the node's connection
         limits. Idempotent.
         """
-        self._settle()
+        self._mark_authenticated()
         self._unauthenticated.leave(self._entry)
         self._on_end(self)
 
 
-class FollowedProtocol(asyncio.Protocol):
+class TrackedProtocol(asyncio.Protocol):
     """Wraps an asyncio protocol, and reports the loss of its transport to the ``Connection`` object
     that tracks the client.
     """

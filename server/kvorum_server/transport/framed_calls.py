@@ -99,11 +99,11 @@ class FrameServer:
         line that the client sent, which names the method. `rest` holds the bytes received after it.
         """
         is_node = opening.method.startswith(PEER_SERVICE)
-        is_whole = _is_whole(rest)
-        if is_whole:
+        is_complete = _is_complete(rest)
+        if is_complete:
             connection.cancel_timeout()
         stream = Stream(
-            frame_bytes_max=self._frame_bytes_max if is_whole else MESSAGE_BYTES_MAX,
+            frame_bytes_max=self._frame_bytes_max if is_complete else MESSAGE_BYTES_MAX,
             unacknowledged_ms_max=UNACKNOWLEDGED_MS_MAX if is_node else SLOW_READER_MS_MAX,
         )
         transport.set_protocol(stream)
@@ -149,5 +149,5 @@ class FrameServer:
             handling.result()
 
 
-def _is_whole(frame: bytes) -> bool:
+def _is_complete(frame: bytes) -> bool:
     return len(frame) >= HEAD.size and len(frame) >= HEAD.size + (HEAD.unpack_from(frame)[0] & ~END)

@@ -21,7 +21,7 @@ from kvorum_proto.wire.stream import LEAVE_SECONDS_MAX
 from kvorum_server.initial_cluster import split_address
 from kvorum_server.storage.errors import StorageError
 from kvorum_server.transport.call_guard import Authorize
-from kvorum_server.transport.connection import HANDSHAKE_SECONDS, Connection, FollowedProtocol
+from kvorum_server.transport.connection import HANDSHAKE_SECONDS, Connection, TrackedProtocol
 from kvorum_server.transport.framed_calls import FrameServer, Handler
 from kvorum_server.transport.http2.server import Http2Server
 from kvorum_server.transport.protocol_detector import TLS_HANDSHAKE, Opening, ProtocolDetector
@@ -36,7 +36,7 @@ ACCEPT_BATCH = 16
 When too many connections are unauthenticated, the node closes the oldest ones. Accepting only a few
 at a time lets a client send its first request before newer connections displace it.
 """
-ACCEPT_AGAIN_SECONDS = 0.1
+ACCEPT_RETRY_SECONDS = 0.1
 """The delay after ``accept`` failed for lack of file descriptors or memory."""
 NO_SUCH_FAMILY = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 """Errors to ignore: a host name may resolve to IPv6 addresses on a machine without IPv6."""
@@ -185,7 +185,7 @@ class Listener:
             except OSError:
                 loop = asyncio.get_running_loop()
                 loop.remove_reader(listening)
-                loop.call_later(ACCEPT_AGAIN_SECONDS, self._accept_from, listening)
+                loop.call_later(ACCEPT_RETRY_SECONDS, self._accept_from, listening)
                 return
             accepted.setblocking(False)
             connection = Connection(
@@ -252,7 +252,7 @@ class Listener:
         `first` holds the bytes already received. Reject a plaintext connection if the node requires
         TLS.
         """
-        protocol = FollowedProtocol(self._http())
+        protocol = TrackedProtocol(self._http())
         protocol.connection = connection
         transport.set_protocol(protocol)
         if not self._sockets:

@@ -84,7 +84,7 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
 
     def check(client: ssl.SSLContext, server: ssl.SSLContext) -> None:
         try:
-            names = _names_as_seen(client, server)
+            names = _own_certificate_names(client, server)
         except ssl.SSLError as error:
             raise TlsError(
                 f"other nodes would reject {config.tls_certificate} when verifying it against "
@@ -104,7 +104,7 @@ def open_tls(config: Config, warn: Callable[[str], object]) -> Tls | None:
         raise ConfigError(str(error)) from None
 
 
-def _names_as_seen(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
+def _own_certificate_names(dialling: ssl.SSLContext, dialled: ssl.SSLContext) -> Names:
     """Return the names in this node's TLS certificate, as other nodes see them. The names are read
     from an in-memory TLS handshake of the node with itself.
 

@@ -31,7 +31,7 @@ class Wakeup:
     wakes the stream's writer task, which waits for space.
     """
 
-    __slots__ = ("_is_scheduled", "_loop", "_rest", "_stream", "_transport", "_waiting")
+    __slots__ = ("_is_scheduled", "_loop", "_stream", "_transport", "_unwritten", "_waiting")
 
     def __init__(self, stream: QueuedStream[Any], transport: Direct | None = None) -> None:
         self._loop = asyncio.get_running_loop()
@@ -39,7 +39,7 @@ class Wakeup:
         self._transport = transport
         self._waiting: asyncio.Future[None] | None = None
         self._is_scheduled = False
-        self._rest: Iterator[bytes] | None = None
+        self._unwritten: Iterator[bytes] | None = None
         """The frames that were not yet written when the transport's buffer became full, or None."""
         stream.wake = self._wake
 
@@ -71,7 +71,7 @@ class Wakeup:
                 for frame in frames:
                     transport.post(frame)
                     if transport.is_full:
-                        self._rest = frames
+                        self._unwritten = frames
                         waiting.set_result(None)
                         return
                 stream.written()
@@ -84,7 +84,7 @@ class Wakeup:
     async def is_due(self) -> bool:
         """Wait until there is data to write. Return False if the stream is closed instead."""
         stream = self._stream
-        while not stream.is_due and self._rest is None:
+        while not stream.is_due and self._unwritten is None:
             if stream.is_closed:
                 return False
             self._waiting = self._loop.create_future()
@@ -96,19 +96,19 @@ class Wakeup:
         """Return the stream's next outgoing frames. Frames left over from a write that filled the
         transport's buffer come first.
         """
-        rest, self._rest = self._rest, None
-        return self._stream.frames() if rest is None else rest
+        unwritten, self._unwritten = self._unwritten, None
+        return self._stream.frames() if unwritten is None else unwritten
 
 
 async def drive(
     stream: QueuedStream[Any],
     transport: Transport,
-    over: Callable[[BaseException | None], None],
+    on_end: Callable[[BaseException | None], None],
 ) -> list[BaseException]:
     """Exchange messages between `stream` and `transport` until the stream ends. One task reads from
     the transport, and another writes to it. Return the exceptions that these tasks raised.
 
-    The callback `over` is called once when the stream ends, even if this coroutine is cancelled.
+    The callback `on_end` is called once when the stream ends, even if this coroutine is cancelled.
     Its argument is the exception that ended the stream, or None. No message is received afterwards.
     """
     direct = transport if isinstance(transport, Direct) else None
@@ -123,11 +123,11 @@ async def drive(
             direct.deliver_to(None)
         # Call this before the next await. When an incoming stream breaks, the server cancels the
         # task that runs this function, so code after an await might never run.
-        over(_error_of(reader) or _error_of(writer))
+        on_end(_error_of(reader) or _error_of(writer))
         reader.cancel()
         writer.cancel()
         await asyncio.wait((reader, writer))
-    return [error for half in (reader, writer) if (error := _error_of(half)) is not None]
+    return [error for task in (reader, writer) if (error := _error_of(task)) is not None]
 
 
 async def _read(stream: QueuedStream[Any], transport: Transport, direct: Direct | None) -> None:
@@ -146,5 +146,5 @@ async def _write(stream: QueuedStream[Any], transport: Transport, direct: Direct
         stream.written()
 
 
-def _error_of(half: "asyncio.Task[None]") -> BaseException | None:
-    return half.exception() if half.done() and not half.cancelled() else None
+def _error_of(task: "asyncio.Task[None]") -> BaseException | None:
+    return task.exception() if task.done() and not task.cancelled() else None

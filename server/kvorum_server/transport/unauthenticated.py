@@ -60,7 +60,7 @@ class UnauthenticatedConnections:
         """The maximum number of file descriptors for authenticated client connections. It is lower
         than `files_max`, so that other nodes, health checks and administrators can still connect.
         """
-        self._settled_files = 0
+        self._authenticated_files = 0
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._networks: dict[str, dict[UnauthenticatedConnection, None]] = {}
@@ -93,21 +93,21 @@ class UnauthenticatedConnections:
             connection.buffered_bytes = size
         return self._evict()
 
-    def may_settle(self, connection: UnauthenticatedConnection) -> bool:
+    def can_admit(self, connection: UnauthenticatedConnection) -> bool:
         """Return whether the node has capacity to keep `connection` as an authenticated connection.
 
         Authenticated connections are never closed to make space for new ones. They may therefore
         use only part of the node's file descriptors, so that new connections can still be accepted.
         """
-        return self._settled_files + connection.files <= self._client_files_max
+        return self._authenticated_files + connection.files <= self._client_files_max
 
-    def settle(self, connection: UnauthenticatedConnection) -> None:
+    def mark_authenticated(self, connection: UnauthenticatedConnection) -> None:
         """Mark a connection as authenticated, so that it is not closed to make space for new ones.
         Idempotent.
         """
         group = self._networks.get(connection.network, {})
         if connection in group:
-            self._settled_files += connection.files
+            self._authenticated_files += connection.files
             del group[connection]
             if not group:
                 del self._networks[connection.network]
@@ -119,9 +119,9 @@ class UnauthenticatedConnections:
         """Stop counting `connection`, which has closed, against the limits on connections, memory
         and file descriptors. Idempotent.
         """
-        self.settle(connection)
+        self.mark_authenticated(connection)
         self.files -= connection.files
-        self._settled_files -= connection.files
+        self._authenticated_files -= connection.files
         connection.files = 0
 
     def _is_unauthenticated(self, connection: UnauthenticatedConnection) -> bool:

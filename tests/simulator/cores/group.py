@@ -24,8 +24,8 @@ from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.quorum import can_elect, has_quorum
 from kvorum_server.consensus.ready import Role
 from kvorum_server.multigroup import membership
-from kvorum_server.multigroup.membership import FORGOTTEN_TIMEOUTS
-from kvorum_server.replica.replica import REQUESTS
+from kvorum_server.multigroup.membership import ORPHAN_TIMEOUTS
+from kvorum_server.replica.replica import RAFT_REQUEST_TYPES
 from kvorum_server.types import (
     AppendRequest,
     Configuration,
@@ -249,7 +249,9 @@ class Group:
             machine.was_removed |= message.replica == machine.replica
             if message.replica == source:
                 machine.gone.add(source)
-        elif isinstance(message, REQUESTS) and machine.applied_configuration.has_lost(source):
+        elif isinstance(message, RAFT_REQUEST_TYPES) and machine.applied_configuration.has_lost(
+            source
+        ):
             self.send(machine, source, ReplicaRemoved(source))
         else:
             core.step(source, message)
@@ -349,7 +351,7 @@ class Group:
         if members.replica_of(machine.identity) is not None:
             return False
         is_voter = machine.replica in core.configuration.all_voters()
-        wait_timeout = FORGOTTEN_TIMEOUTS * self.config.election_ticks_max
+        wait_timeout = ORPHAN_TIMEOUTS * self.config.election_ticks_max
         is_forgotten = not is_voter and core.elapsed >= wait_timeout
         return members.next_replica > machine.replica or is_forgotten
 

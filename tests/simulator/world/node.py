@@ -417,7 +417,7 @@ class Node:
         self.world.observer.turn_finished(self, effects)
         duration = self._delay(int(self.world.options.turn_mean * self.slowness))
         self._busy_until = self.world.scheduler.now + duration + TURN_STEPS
-        steps = self.core.carry_out(effects)
+        steps = self.core.perform_effects(effects)
         self.later(duration, lambda: self._perform_effects(steps))
 
     def _perform_effects(self, steps: Iterator[str]) -> None:

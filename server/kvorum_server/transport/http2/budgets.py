@@ -156,8 +156,8 @@ class ReplyBudget:
         """
         # Slow clients must not delay fast ones. A client that keeps up with its replies may
         # therefore queue another one until the node's total reaches 125% of the limit.
-        is_entitled = connection_bytes <= SMALL_REPLY_BYTES and not is_penalized
-        reserve = self.limit // 4 if is_entitled else 0
+        may_use_reserve = connection_bytes <= SMALL_REPLY_BYTES and not is_penalized
+        reserve = self.limit // 4 if may_use_reserve else 0
         return self.unsent_bytes < self.limit + reserve
 
     def is_within_share(self, connection_bytes: int) -> bool:

@@ -23,7 +23,7 @@ authorization, because the permission table in ``call_guard`` lists the names wi
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
-UNLIMITED_CALL_BYTES: Final = 16 << 10
+CALL_OVERHEAD_BYTES: Final = 16 << 10
 """A fixed estimate of the memory, in bytes, that a non-gRPC request or a gRPC call without login
 uses. It counts against the node's memory limit for requests, which caps the number of such open
 calls.
@@ -147,7 +147,7 @@ class Router:
             call.finish_with([(b":status", b"415")])
             return
         call.kind = PLAIN
-        call.pinned_bytes = UNLIMITED_CALL_BYTES + sum(len(value) for _, value in fields)
+        call.pinned_bytes = CALL_OVERHEAD_BYTES + sum(len(value) for _, value in fields)
         call.handler = self._open_plain(call, fields)
         call.account()
 
@@ -171,7 +171,7 @@ class Router:
             return None
         connection.served(name)
         required = requirement_of(name)
-        pinned_bytes = UNLIMITED_CALL_BYTES if required is NoLogin.PUBLIC else 0
+        pinned_bytes = CALL_OVERHEAD_BYTES if required is NoLogin.PUBLIC else 0
         authorization = Authorization(method.bind(caller), method.kind, pinned_bytes)
         if not isinstance(required, str):  # the use of a capability is audited for each call
             if len(self._authorizations) >= AUTHORIZATIONS_MAX:

@@ -6,7 +6,7 @@ from kvorum_server.events import Effects, Served, Transition
 from kvorum_server.http.activity import INTERVAL_SECONDS, INTERVALS, ActivityLog
 from kvorum_server.http.instruments import Instruments
 from kvorum_server.node.slow_requests import SlowRequests, stages
-from kvorum_server.replica.timing import LogMoments
+from kvorum_server.replica.timing import LogTimings
 from tests.unit.server.multigroup.manager_setup import GROUP, alone, get, put
 
 
@@ -62,7 +62,7 @@ def test_stages_add_up_to_request_duration() -> None:
 
 
 def test_entry_times_come_from_first_covering_index() -> None:
-    moments = LogMoments()
+    moments = LogTimings()
     moments.durable(5, 1.0)
     moments.durable(7, 2.0)
     moments.committed(6, 3.0)

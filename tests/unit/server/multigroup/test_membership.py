@@ -6,8 +6,8 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_server.consensus.ready import Role
 from kvorum_server.events import Bootstrapped, JoinRequested, Proposed, Received
 from kvorum_server.multigroup.membership import (
-    FORGOTTEN_TIMEOUTS,
     IDLE_REPORT_TICKS,
+    ORPHAN_TIMEOUTS,
     REPORT_TICKS,
     describe,
 )
@@ -289,7 +289,7 @@ def test_replica_unknown_to_any_leader_is_retired() -> None:
     create_orphan_replica(outside, 9)
     cluster.tick(2 * REPORT_TICKS)
     assert GROUP in outside.manager.replicas, "its leader may only be slow"
-    cluster.tick(FORGOTTEN_TIMEOUTS * config.election_ticks_max + IDLE_REPORT_TICKS)
+    cluster.tick(ORPHAN_TIMEOUTS * config.election_ticks_max + IDLE_REPORT_TICKS)
     assert GROUP not in outside.manager.replicas
 
 
@@ -302,7 +302,7 @@ def test_new_node_does_not_assume_removal_after_quorum_loss() -> None:
     cluster.settle()
     cluster.tick(2)
     cluster.cut_off = {22, 33}
-    cluster.tick((FORGOTTEN_TIMEOUTS + 5) * CONFIG.election_ticks_max)
+    cluster.tick((ORPHAN_TIMEOUTS + 5) * CONFIG.election_ticks_max)
     assert not fourth.manager.was_removed
     cluster.cut_off = set()
     tick_until(cluster, {11, 22, 33, 44}, cluster.machines[0])

@@ -27,7 +27,7 @@ from kvorum_server.storage.record import (
     frame_of,
 )
 from kvorum_server.storage.segment import encode_write, segment_name
-from kvorum_server.storage.wal import MOVED_PART, SPARE_SEGMENTS, Recovered, WriteAheadLog
+from kvorum_server.storage.wal import REWRITE_DIVISOR, SPARE_SEGMENTS, Recovered, WriteAheadLog
 from kvorum_server.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from tests.kit.tiers import slow_after
 from tests.simulator.checks.log_history import LogHistory
@@ -152,7 +152,7 @@ def test_uncompacted_group_does_not_pin_old_segments(
     log, before = opened(disk)
     for index in range(1, 200):
         persisted(log, entries(index, index, size=500), *cut(index))
-        assert log.disk_bytes <= (MOVED_PART + 1 + SPARE_SEGMENTS) * SEGMENT_BYTES
+        assert log.disk_bytes <= (REWRITE_DIVISOR + 1 + SPARE_SEGMENTS) * SEGMENT_BYTES
     disk.crash()
     _, recovered = opened(disk)
     assert recovered.replicas[2] == before.replicas[2]
@@ -165,7 +165,7 @@ def test_unreadable_old_entry_is_corruption() -> None:
     (name,) = log.segment_names
     disk.flip(name, disk.open(name).read(0, SEGMENT_BYTES).index(b"idle"), 3)
     with pytest.raises(WalDamage, match="entry 1 of group 2 cannot be read"):
-        persisted(log, entries(1, 1, size=MOVED_PART * SEGMENT_BYTES))
+        persisted(log, entries(1, 1, size=REWRITE_DIVISOR * SEGMENT_BYTES))
     with pytest.raises(WalDamage):
         opened(disk)
 

@@ -40,8 +40,8 @@ def test_authenticated_connection_does_not_count_toward_limit() -> None:
     harness = TrackerHarness()
     for number in range(4):
         harness.enter(str(number), "10.0.0.1")
-        harness.tracker.settle(harness.connections[str(number)])
-        harness.tracker.settle(harness.connections[str(number)])
+        harness.tracker.mark_authenticated(harness.connections[str(number)])
+        harness.tracker.mark_authenticated(harness.connections[str(number)])
     assert harness.enter("new", "10.0.0.1") == []
     assert (harness.tracker.count, harness.tracker.files) == (1, 5)
     for one in harness.connections.values():
@@ -62,7 +62,7 @@ def test_largest_buffer_is_evicted_at_memory_limit() -> None:
     assert harness.tracker.buffer(harness.connections["other"], 40) == []
     assert harness.names(harness.tracker.buffer(harness.connections["small"], 1)) == ["large"]
     assert harness.tracker.buffered_bytes == 41
-    harness.tracker.settle(harness.connections["other"])
+    harness.tracker.mark_authenticated(harness.connections["other"])
     assert harness.tracker.buffer(harness.connections["other"], 1000) == [], (
         "the connection is authenticated"
     )
@@ -76,7 +76,7 @@ def test_file_limit_is_enforced(known: int) -> None:
     harness = TrackerHarness(files_max=4)
     for number in range(known):
         harness.enter(str(number), "10.0.0.1")
-        harness.tracker.settle(harness.connections[str(number)])
+        harness.tracker.mark_authenticated(harness.connections[str(number)])
     assert harness.enter("new", "10.0.0.2") == ["new"] * (known == 4)
     assert harness.tracker.files == 4
 
@@ -85,9 +85,9 @@ def test_clients_beyond_the_reserve_of_files_are_dropped_for_a_newcomer() -> Non
     harness = TrackerHarness(files_max=8)
     for number in range(8):
         assert harness.enter(f"client {number}", "10.0.0.2") == []
-        if harness.tracker.may_settle(client := harness.connections[f"client {number}"]):
-            harness.tracker.settle(client)
+        if harness.tracker.can_admit(client := harness.connections[f"client {number}"]):
+            harness.tracker.mark_authenticated(client)
     assert harness.enter("probe", "10.0.0.1") == ["client 6"]
-    assert not harness.tracker.may_settle(harness.connections["client 7"])
+    assert not harness.tracker.can_admit(harness.connections["client 7"])
     harness.tracker.leave(harness.connections["client 0"])
-    assert harness.tracker.may_settle(harness.connections["client 7"])
+    assert harness.tracker.can_admit(harness.connections["client 7"])
