@@ -95,9 +95,7 @@ class ReplicaManager:
         self.boot = recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
-        """Whether this node has durably stored the record of the cluster's initial members and
-        settings. The node sends that record to other nodes only after this is true.
-        """
+        """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
         self.disk_full = self.stopping = self._engine_is_behind = False
         self.peers: set[NodeId] = set()
         self._plaintext_peers = PlaintextPeers()
@@ -134,9 +132,7 @@ class ReplicaManager:
             secrets=randomness,
         )
         self._level = self.directory.level
-        """The cluster's feature level (the version of its data formats), read once per batch of
-        events. It determines which commands are accepted, and is written into new log entries.
-        """
+        """The cluster's feature level (data format version), read once per batch of events."""
         self._auditor = Auditor(config.audited_prefixes, is_on=bool(config.audit_log))
         self.access = Access(
             self.replicas, self.directory, self._auditor, requires_tls=_requires_tls(config)

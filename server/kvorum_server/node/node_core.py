@@ -135,9 +135,7 @@ class NodeCore:
         self._log = log
         self._inbox: list[Event] = []
         self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
-        """The number of the next tick, the number of the tick that last ran the periodic checks,
-        and the time in seconds at which the tick timer fires next.
-        """
+        """The numbers of the next tick and of the last checked tick, and the next wake-up time."""
         self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
         self._rival = ""
         self._sent_log_end = Position(0, 0)
@@ -145,9 +143,7 @@ class NodeCore:
         """Free disk space at the last check."""
         self._usable_bytes = self._volume_bytes = 0
         self._flush: int | None = None
-        """The sequence number of the storage engine flush that is waiting for free disk space, or
-        None if no flush is waiting.
-        """
+        """The id of the storage engine flush that is waiting for free disk space, or None."""
         self._hello = HelloCache(manager, config.name)
         self.log_writer = LogWriter(
             wal=wal,
