@@ -162,7 +162,7 @@ class Campaign:
         self._spread(run, seeds, take)
 
     def run_mutants(self, seeds_max: int) -> None:
-        """Search for every mutant with the default profile, which is not tuned for any of them."""
+        """Search for every mutant with a general profile, which is not tuned for any of them."""
         task = self.progress.add_task("mutants", total=len(MUTANTS), note="")
         seeds = range(1, seeds_max + 1)
 

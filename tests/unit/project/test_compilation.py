@@ -68,6 +68,15 @@ def test_missing_compiler_is_named_in_warning(tmp_path: Path) -> None:
     assert "no-such-compiler" in done.stderr
 
 
+@pytest.mark.parametrize("mode", ["1", "required"])
+def test_build_deletes_its_temporary_directory(mode: str, tmp_path: Path) -> None:
+    temporary = tmp_path / "temporary"
+    temporary.mkdir()
+    done = build(tmp_path, CC="no-such-compiler", KVORUM_COMPILE=mode, TMPDIR=str(temporary))
+    assert "no C compiler" in done.stderr
+    assert not list(temporary.iterdir())
+
+
 def test_mypyc_failure_builds_pure_wheel(tmp_path: Path) -> None:
     broken = tmp_path / "broken/mypyc"
     broken.mkdir(parents=True)
