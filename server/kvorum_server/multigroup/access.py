@@ -5,7 +5,8 @@ Every node has a replica of the catalog, and checks commands, queries and watche
 replica.
 
 A replica that has lost contact with the catalog's leader may not learn that a permission was
-revoked. The node therefore rejects requests after ``STALE_MS_MAX`` without contact.
+revoked. If auth is enabled, the node therefore rejects requests after ``STALE_MS_MAX`` without
+contact.
 """
 
 from collections.abc import Mapping
@@ -43,7 +44,8 @@ from kvorum_server.types import CATALOG_GROUP, GroupId
 
 STALE_MS_MAX = 10_000
 """The time, in milliseconds, for which a node may use its local copy of the users and permissions
-without confirming that the copy is current. After that, the node rejects requests.
+without confirming that the copy is current. After that, the node rejects requests if auth is
+enabled.
 """
 FRESH_MS = 1000
 NONE_REVOKED: Mapping[str, RevokedCertificate] = {}

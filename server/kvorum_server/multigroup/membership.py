@@ -391,7 +391,8 @@ class MembershipManager:
 
     def join_requested(self, event: JoinRequested, outbox: Outbox) -> None:
         """Handle a node's request to join the cluster by proposing that node as a new member.
-        Ignore the request unless an operator has registered the node with ``kvorum member add``.
+        Ignore the request unless an operator has registered the node with ``kvorum member add`` or
+        ``kvorum member replace``.
         """
         catalog = self._directory.catalog
         if catalog is None or event.name not in catalog.roster.expected:

@@ -1,7 +1,7 @@
 """Tracks the storage quota, a limit on the size of a node's database files.
 
-Only a leader enforces the quota, by rejecting new writes before they enter the log. The quota
-therefore never affects how a log entry is applied.
+Only a leader enforces the quota, by rejecting writes that add data before they enter the log. The
+quota therefore never affects how a log entry is applied.
 
 A node over its quota differs from a node with a full disk in two ways:
 
@@ -36,7 +36,8 @@ class StorageQuota:
     @property
     def is_exceeded(self) -> bool:
         """Whether this node's database files have reached the storage quota. If so, the partitions
-        that this node leads reject writes that add data.
+        that this node leads reject writes that add data. The value stays true until the files
+        shrink below ``RESUME_PERCENT`` of the quota.
         """
         return self.rejection is not None
 

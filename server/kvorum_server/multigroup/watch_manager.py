@@ -394,7 +394,8 @@ class WatchManager:
         up to which a connection's watches on one Raft group have received all events.
 
         A notification becomes due periodically, after a watch is created, after a compaction, and
-        when the client requests one.
+        when the client requests one. If the connection has ``reports_progress`` set, a notification
+        is also due after each batch of events.
         """
         if now >= self._progress_due_at:
             self._progress_due_at = now + self._config.watch_progress_interval_ms

@@ -59,7 +59,8 @@ class LastBackups:
         """Return the Unix time of the most recent backup of `group`, or 0 if none is known.
 
         The result is the later of two times: the one that this node has stored, and the one in
-        `catalog` (the cluster's shared metadata).
+        `catalog` (the cluster's shared metadata). A time that is more than ``FUTURE_SECONDS_MAX``
+        after `now` is ignored.
         """
         recorded = 0.0 if catalog is None else catalog.backups.get(group, 0.0)
         times = (self.of.get(group, 0.0), recorded)

@@ -27,7 +27,7 @@ def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
     """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
-    They are ordered by node id, and do not include learners.
+    Their order is deterministic, and they do not include learners.
 
     `able` are the nodes that are connected and have free disk space. A node outside `able` is
     included only if it already has replicas, and is marked to accept no new ones.
