@@ -397,7 +397,7 @@ class WatchStream:
 
         Schedule a progress notification for each idle watch that has requested them. If a watch
         gets its events from another node, switch it to this node's replica once that replica is
-        usable.
+        usable. Raise TooStale, which ends the stream, if that other node is silent for too long.
         """
         is_current = partial(has_current_replica, self._service.node.manager)
         while True:

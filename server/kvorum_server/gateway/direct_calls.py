@@ -130,7 +130,10 @@ class DirectCall(ABC):
 
     @abstractmethod
     def _start(self, message: bytes) -> None:
-        """Parse and validate the serialized gRPC request `message`, and start serving it."""
+        """Parse and validate the serialized gRPC request `message`, and start serving it.
+
+        An implementation must store the values that :meth:`_submit` needs.
+        """
 
     @abstractmethod
     def _submit(self, caller: Caller) -> None:

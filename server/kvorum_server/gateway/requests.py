@@ -165,7 +165,8 @@ def check_txn(txn: wire.Txn, depth: int = 1) -> None:
             keys.append(getattr(operation, kind).key)
     if not all(map(checked_key, keys)):
         raise InvalidRequest(
-            "a key of the txn is empty; give every compare and operation a non-empty key"
+            "a key of the txn is empty; give every compare and operation a non-empty key "
+            "(to start a range at the first key, use the single byte 0x01)"
         )
 
 

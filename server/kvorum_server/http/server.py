@@ -74,7 +74,8 @@ class OverLimitProtocol(asyncio.Protocol):
 class ProbePortProtocol(TrackedProtocol):
     """The asyncio protocol for a connection to the health probe port.
 
-    Every connection to this port counts against the node's limits for unauthenticated connections.
+    Every connection to this port counts as unauthenticated. The port has its own limits for such
+    connections, separate from those of the main port.
     """
 
     def __init__(

@@ -622,7 +622,7 @@ class PeerStreams:
         """
         self._warn_once("peer refused", name, str(rejection), str(rejection))
         is_fresh = self._member.introduction().bootstrap is None
-        # Only NotExpected is temporary. After any other rejection, retrying cannot succeed.
+        # Every rejection except NotExpected is treated as permanent.
         if is_fresh and not isinstance(rejection, NotExpected):
             self._expelled(str(rejection))
 

@@ -137,8 +137,9 @@ class CallGuard:
         """Return a version value for caches of authorization decisions. A cache must be cleared
         when the value changes.
 
-        The value changes when users or roles are modified. It also changes about once per second,
-        because tokens expire over time.
+        The value changes when users or roles are modified, and when this node's copy of them
+        becomes too stale to use. It also changes with each second of the cluster's clock, because
+        tokens expire by that clock.
         """
         access = self._access
         return access.version, access.log_time // 1000

@@ -121,8 +121,9 @@ class Connection:
         """Record that the server has accepted a call of `method` on this connection, and cancel the
         timeout for the first request. Idempotent.
 
-        If `method` requires authentication, also protect the connection from being closed to make
-        space for new ones. Only a limited number of client connections get this protection.
+        Unless `method` is public (it never needs a login), also protect the connection from being
+        closed to make space for new ones. Only a limited number of client connections get this
+        protection.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)

@@ -1,8 +1,8 @@
 """Limits the number and total memory of unauthenticated connections. This module performs no I/O.
 
 A connection is unauthenticated until a handler accepts its first complete request. If there are too
-many, the oldest connection from the source address with the most connections is closed. A flood
-from one address therefore does not lock out other clients.
+many, the oldest connection from the source (IPv4 address or IPv6 /64) with the most connections is
+closed. A flood from one source therefore does not lock out other clients.
 
 This module also limits the file descriptors of all incoming connections, authenticated or not, so
 that enough remain for the node's write-ahead log files.

@@ -46,8 +46,8 @@ STALL_CHECKS_MAX: Final = 5
 After that, the call is reset if the node is short of memory for responses.
 """
 PENALTY_TICKS: Final = 240
-"""The number of timer ticks for which a connection is penalized after its client has stopped
-reading a response. A penalized connection may not use the node's reserve memory for large
+"""The number of timer ticks for which a connection is penalized after the server has reset a call
+whose client stopped reading. A penalized connection may not use the node's reserve memory for large
 responses.
 """
 PING_TICKS: Final = 40

@@ -24,9 +24,9 @@ CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
 CALL_OVERHEAD_BYTES: Final = 16 << 10
-"""A fixed estimate of the memory, in bytes, that a non-gRPC request or a gRPC call without login
-uses. It counts against the node's memory limit for requests, which caps the number of such open
-calls.
+"""A fixed estimate of the memory, in bytes, that a non-gRPC request or a call of a public gRPC
+method (one that never needs a login) uses. It counts against the node's memory limit for requests,
+which caps the number of such open calls.
 """
 
 
