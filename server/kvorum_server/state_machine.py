@@ -144,8 +144,9 @@ class StateMachine(Protocol):
         ...
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
-        """Return the list indexes of the commands in `submissions` that the leader must delay,
-        because earlier requests are queued for the same keys.
+        """Return the list indexes of the commands in `submissions` that must not run yet, because
+        earlier requests are queued for the same keys. The leader makes them fail with LOCKED, so
+        that their clients retry. Below feature level 5, only Prepare commands fail in this way.
 
         The queue of requests is not replicated. Never call this method while applying a log entry,
         or the replicas would diverge.

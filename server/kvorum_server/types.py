@@ -549,6 +549,8 @@ class SnapshotWanted:
 class GroupCall:
     """A message in which a node sends a command of its own, not a client's, to the node that leads
     a Raft group. The command is encoded as a CommandBatch. See ``multigroup/group_requests.py``.
+
+    The message is addressed to a node, not to a replica, so its envelope has no replica ids.
     """
 
     number: int

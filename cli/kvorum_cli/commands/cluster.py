@@ -87,7 +87,7 @@ async def query_nodes(
     Return one `NodeView` per node. If no endpoint reports any members, query the members in
     `earlier`, which come from a previous call.
 
-    All nodes must report the same cluster ID as the first one. Any other node is returned with the
+    If a node reports a cluster ID that differs from the first reported ID, it is returned with the
     error "belongs to another cluster" instead of a status.
     """
     timeout = min(chosen.timeout_seconds, STATUS_SECONDS_MAX)

@@ -194,8 +194,9 @@ def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
     except ValueError:
         raise InputError(
             line,
-            f'"{name}" is {_shown(text)}, but must be base64 because "{name}_encoding" is '
-            f'"base64"; encode the {name}, or remove "{name}_encoding"',
+            f'"{name}" is {_shown(text)}, but must be base64 because the entry has '
+            f'"{name}_encoding": "base64" or comes from etcdctl or Consul; encode the {name} as '
+            "base64",
         ) from None
 
 

@@ -185,7 +185,7 @@ class EtcdConnection:
             raise Interrupted(
                 f"the {side.name} no longer has the revision that the mirror was reading, "
                 "probably because its history was compacted; "
-                "the mirror will retry automatically"
+                "the copy must start again"
             )
         elif "requested lease not found" in text:
             raise LeaseMissing(line)

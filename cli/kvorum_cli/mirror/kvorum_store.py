@@ -163,7 +163,7 @@ class KvorumStore:
                     raise Interrupted(
                         f"the {side.name} no longer has the revision that the mirror was reading, "
                         "probably because its history was compacted; "
-                        "the mirror will retry automatically"
+                        "the copy must start again"
                     ) from None
                 case kvorum.Unavailable() | kvorum.DeadlineExceeded() if not self.cluster_id:
                     raise Interrupted(

@@ -76,7 +76,7 @@ class Session:
     async def copy(self, *, overwrite: bool) -> None:
         """Make the mirrored keys in the destination cluster equal to a snapshot of the source.
 
-        Raise Stop if this would replace or delete a value that ``kvorum mirror`` did not write.
+        Raise Stop if the destination has one of these keys and ``kvorum mirror`` did not write it.
         With `overwrite`, existing values are replaced or deleted without this check.
         """
         source, destination, prefix = self._source, self._destination, self._scope.prefix

@@ -4,7 +4,8 @@ Requests arrive in batches, called *frames*. To save CPU time, they are also pas
 the ReplicaManager, which executes them. All queued replies are sent together. Their results are
 already encoded and are not decoded here (``EncodedReplies`` has the wire format of ``Replies``).
 
-An overloaded node rejects requests with BUSY before it executes them. Lease renewals are exempt.
+An overloaded node rejects requests with BUSY before it executes them. Lease renewals are accepted
+up to twice the limit on requests in flight.
 
 If a client receives its replies too slowly, the node postpones that client's read requests. If the
 unsent replies exceed ``client_outbox_bytes_max``, the node closes the stream.
