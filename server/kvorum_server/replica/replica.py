@@ -365,7 +365,8 @@ class Replica(ReplicaBase):
         """Whether this replica has committed log entries that it should apply now.
 
         A follower may collect a few entries until the next timer tick, to apply them as one batch.
-        This property is False during that wait.
+        This property is False during that wait. A follower does not wait if clients read or watch
+        on it.
         """
         return bool(self._committed) and (
             self._backlog_is_due

@@ -190,7 +190,7 @@ class StateCheck:
         """On the leader: the result of the latest completed consistency check."""
         self.agreed_at = (0, 0)
         """The log index and timestamp of the latest consistency check in which a majority of the
-        replicas had identical data.
+        voters had identical data.
         """
 
     # --- On every replica ---

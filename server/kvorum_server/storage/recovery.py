@@ -176,7 +176,8 @@ class LogReader:
     """The (file name, offset, reason) of the first break between two files of the write-ahead log,
     or None if each file continues the previous one.
 
-    A crash can cause such a break, so it is reported as corruption only if synced data is missing.
+    A crash can cause such a break, and an unused preallocated file also counts as one. A break is
+    therefore reported as corruption only if synced data is missing.
     """
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:

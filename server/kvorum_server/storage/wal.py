@@ -220,8 +220,8 @@ class WriteAheadLog:
         the log is idle.
 
         If the last records of the log are corrupt, recovery assumes that a crash interrupted their
-        write, and silently discards them. A marker after those records proves that they were
-        synced, so recovery reports the corruption instead.
+        write, and discards them. A marker after those records proves that they were synced, so
+        recovery reports the corruption instead.
 
         Do nothing if the last records already have a marker or are not synced yet. Also do nothing
         if the current log file is full and no preallocated file is available.
