@@ -275,7 +275,8 @@ class _Backup:
                                 f"({error}); start it again when the moves have finished"
                             ) from None
                         raise
-                    # A partition may have moved or changed its leader. Open all snapshots again.
+                    # A partition may have moved or changed its leader, or the global read lock may
+                    # have been rejected or lost. Open all snapshots again.
                     await asyncio.sleep(PAUSE_SECONDS)
                     continue
                 stack.push_async_exit(attempt.pop_all())

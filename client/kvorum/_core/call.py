@@ -159,8 +159,9 @@ class QueryCall(Call):
         """Prepare to retry this read, which a node rejected because a transaction had locked the
         keys. `error` is the node's error response.
         """
-        # Include the time of the first rejection in every retry. The node then ignores locks that
-        # were acquired after that time, so new transactions cannot block the read forever.
+        # Include the time of the first rejection in every retry, so that new transactions cannot
+        # block the read forever. For a get, the node ignores locks that were acquired after that
+        # time. For a range read, the node queues the retry ahead of new writers.
         if not self.query.asked_at and error.log_time:
             query = wire.Query()
             query.CopyFrom(self.query)  # other calls may share this message

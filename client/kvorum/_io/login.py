@@ -39,7 +39,7 @@ TOKEN_VARIABLE = "KVORUM_TOKEN"
 AUTH_DISABLED = "FAILED_PRECONDITION"
 """The status of a login at a cluster with auth disabled."""
 UNIMPLEMENTED = "UNIMPLEMENTED"
-"""The gRPC status with which a node rejects a login if its version is too old to support auth."""
+"""The gRPC status with which a node rejects a request that its release does not support."""
 LOGIN_SECONDS_MAX = 5.0
 OTHER_LOGIN_SECONDS_MAX = 0.5
 """How long a new connection waits for the token from a login that is already in flight at another

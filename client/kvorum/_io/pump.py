@@ -114,7 +114,8 @@ class Core(Protocol[Frame_contra]):
         """Handle a node's rejection of this client's credentials.
 
         Do nothing if a connection to another node is open. Otherwise fail every pending operation
-        that this object manages with `Unauthenticated`.
+        that this object manages with `Unauthenticated`. A write that may already have been applied
+        fails with `UnknownOutcome` instead.
         """
         ...
 

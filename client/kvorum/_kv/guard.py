@@ -4,7 +4,7 @@ When that happens, the `lost` event is set. On exit, the block raises `LockLost`
 unless it is already raising another exception.
 
 With `cancel_on_loss`, the task that runs the block is also cancelled. The block then raises
-`LockLost` or `LeaseLost` instead of `CancelledError`. This does not apply to the blocking client,
+`LockLost` or `LeaseLost` instead of `CancelledError`. The blocking client rejects this option,
 because a thread cannot be cancelled.
 
 None of this stops a write that is in flight. Only the protected resource can reject such a write,

@@ -201,7 +201,7 @@ class Parts:
         limit: int,
     ) -> AsyncIterator[Iterator[Item]]:
         """Yield the pages of a range scan, with this transaction's uncommitted writes applied. Only
-        the writes that the transaction made before the scan started are applied.
+        the writes that the transaction made before the iteration started are applied.
 
         `pages` supplies the items as read from the cluster. `limit` is the maximum number of items
         to yield; 0 means no limit.

@@ -24,7 +24,7 @@ HOLD_SECONDS_MAX = RESERVATION_MS_MAX / 1000
 
 class Reservation:
     """Reserves keys for a transaction, so that competing transactions wait and its next attempt can
-    commit. It is used after a transaction has failed several times.
+    commit. It is used after a transaction has failed several times, and by backups.
 
     `parts` has the keys to reserve in each Raft group. Each group grants competing reservations in
     order of arrival. The caller must call `release` when the transaction has ended.

@@ -21,8 +21,8 @@ costs extra round trips.
 """
 
 RANDOM_RETRIES_OF_READS = 10
-"""The replacement for `RANDOM_RETRIES` when only the commit is retried, without reading the keys
-again.
+"""The replacement for `RANDOM_RETRIES` for a transaction that has read keys and cannot read them
+again, because it does not run in `run_transaction`. Only its commit is retried.
 
 It is higher because the values that were read would probably change while the client waits in line
 for the keys.

@@ -76,7 +76,7 @@ T = TypeVar("T")
 ATTEMPTS_MAX = 100
 READ_FAILURES_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
-before reading them.
+before reading them. It skips these locks while it has a key reservation (see `reservation`).
 """
 PAGE_ITEMS = 1000
 
