@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from kvorum_server.consensus.core import ConsensusCore
 
 LOST_PROBES_MAX = 3
-"""The number of consecutive unanswered append requests after which a leader assumes that a follower
-is not accepting entries.
+"""The number of consecutive unanswered probes after which a leader assumes that a follower is not
+accepting entries. A probe is an append request that searches for where the two logs match.
 
 For example, a follower ignores new entries while its in-memory log exceeds the size limit.
 """

@@ -65,7 +65,7 @@ class Ready:
     """The log entries to write to the write-ahead log, together with ``hard_state``.
 
     The caller must write them after the entries of all earlier ``Ready`` objects. Once they are
-    durable, the caller must pass the index and term of the last entry to
+    durable, the caller must pass the index and term of the last entry, if any, to
     ``ConsensusCore.appended``.
     """
     messages: list[tuple[ReplicaId, ConsensusMessage]]

@@ -52,7 +52,8 @@ class Changes:
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
         """The oldest revision whose events are still available to running watches. A watch that
-        needs an older revision fails.
+        needs an older revision fails, unless it accepts the events of the compacted revision (see
+        :meth:`oldest_stored_revision`).
 
         After a compaction, :meth:`listen` advances it to the compacted revision plus one.
         """

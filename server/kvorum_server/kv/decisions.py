@@ -72,6 +72,8 @@ class Decisions:
 
         ``not_after`` is the time by which a transaction had to commit. A record expires one
         retention period later, so the leader need not search for expired records before then.
+
+        Only the leader uses this value. It differs between replicas.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:

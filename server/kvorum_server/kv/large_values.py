@@ -40,8 +40,8 @@ SUMMARY_BYTES = SUMMARY.size
 def large_key(space: int, current_key: bytes) -> bytes:
     """Return the storage key of the row that holds a large value.
 
-    A large value and its metadata are stored in separate rows. `current_key` is the storage key of
-    the metadata row, and `space` is the number that prefixes all storage keys of the replica.
+    A second row holds a summary of the key's metadata. `current_key` is the storage key of that
+    second row, and `space` is the number that prefixes all storage keys of the replica.
     """
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 

@@ -13,7 +13,7 @@ wait too.
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
 waiter. A waiter that was blocked by a lock also delays new locks on its keys. A waiter that was
-blocked only by another queue entry does not.
+blocked only by another queue entry delays only the locks of clients that can make reservations.
 
 Waiters and reservations thus take turns, so clients that cannot make reservations also make
 progress.
@@ -51,8 +51,8 @@ Between these bounds, the time is normally twice the longest interval between th
 """
 
 TURN_ATTEMPTS_MAX = 8
-"""The maximum number of retries during which a client's request keeps its position at the front of
-the queue for locked keys.
+"""The number of further attempts for which a request keeps its position in the lock queue, after it
+had to wait for another queue entry. Attempts that must wait again do not count.
 
 The limit prevents a request that keeps failing from blocking the others forever.
 """
@@ -65,10 +65,13 @@ A slow transaction must not make those writes exceed the default timeout of five
 """
 
 ENTRIES_MAX = 2048
+"""The maximum number of entries in the lock queue."""
+
 KEY_BYTES_MAX = 4 * MIB
 """The maximum total size, in bytes, of the keys of all requests in the lock queue.
 
-A blocked request that does not fit is not queued. Its client can still retry it.
+A blocked request that does not fit is not queued. Its client can still retry it. A reservation that
+does not fit is rejected.
 """
 
 PRUNE_INTERVAL_MS = 100
@@ -140,10 +143,10 @@ class QueueEntry:
         """Postpone the expiry of this lock queue entry, so that it keeps its position until the
         client retries. `log_time` is the current time (ms).
 
-        The entry then expires `intervals` retry intervals from now. For example, with 2 intervals
-        and a client that retries every 400 ms, it expires in 800 ms.
+        The entry normally expires `intervals` retry intervals from now. For example, with 2
+        intervals and a client that retries every 400 ms, it expires in 800 ms. The lifetime never
+        shrinks, and stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
         """
-        # The lifetime never shrinks, and stays between WAIT_MS_MIN and WAIT_MS_MAX.
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
         )
@@ -221,10 +224,10 @@ class LockQueue:
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
         """Add a request to the lock queue, because its keys are locked or reserved by a
-        transaction. When the client retries the request, it gets those keys before newer requests
-        do.
+        transaction. A retry of the queued request has priority over newer reservations.
 
-        `footprint` holds the keys that the request reads and writes.
+        `footprint` holds the keys that the request reads and writes. The request is not queued if
+        the queue is full, or if it is blocked by a lock whose client has probably crashed.
         """
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.

@@ -14,8 +14,8 @@ from kvorum_server.kv.rejection import Rejection
 NOW = 1 << 64
 """A timestamp that is later than any real one.
 
-A read ignores the write locks that were acquired after it started. Pass this value as the start
-time to ignore none.
+A single-key read ignores the write locks that were acquired after it started. Pass this value as
+the start time to ignore none.
 """
 
 TO_THE_END = b"\x00"

@@ -376,6 +376,8 @@ class Versions:
 
         `old` holds that value and its metadata, and `mod` is the revision that wrote it. `escaped`
         is the key in its storage encoding.
+
+        Every readable version has either a current row or a history row, never both.
         """
         self.superseded_bytes += len(old)
         if self.recent is not None:
