@@ -69,11 +69,7 @@ class Cluster:
         self.history: list[Call] = []
         self.turns = 0
         self.corrupt: set[tuple[int, GroupId]] = set()
-        """The (node number, group) pairs of the replicas into which a corrupt row was injected.
-
-        The check that all replicas have equal rows skips each one until it is rebuilt from a
-        snapshot.
-        """
+        """The (node number, group) of each replica with an injected corrupt row, until rebuilt."""
         self.corrupted_groups: set[GroupId] = set()
         """The groups that have ever had a corrupt row."""
         self.faults: Counter[str] = Counter()
