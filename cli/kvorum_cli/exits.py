@@ -68,21 +68,32 @@ class OutputClosed(Exception):
     """The reader of standard output has exited. Replaces EPIPE, which click would intercept."""
 
 
+def unreachable_hint(*, endpoints_given: bool) -> str:
+    """Return the remedy to append to an error about an unreachable cluster.
+
+    `endpoints_given` is whether the user chose the node addresses. If not, probably no cluster is
+    running, so the remedy suggests starting one.
+    """
+    if endpoints_given:
+        return "; check that the nodes are running and that the endpoints are correct"
+    return "; 'kvorum up' starts a cluster, --endpoints names another one"
+
+
 def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop:
     """Convert an SDK error to a `Stop` exception with the matching exit code and message.
 
-    `subject` names the command and its argument, which the server's errors omit. If
-    `endpoints_given` is false, probably no cluster is running, so the message suggests starting
-    one.
+    `subject` names the command and its argument, which the server's errors omit.
+    `endpoints_given` is whether the user chose the node addresses.
     """
     line = str(error) or type(error).__name__
     match error:
         case Unavailable() | DeadlineExceeded():
-            was_reached = (
-                " TLS" in line or "certificate" in line
-            )  # a node responded; the error has the remedy
-            if type(error) is Unavailable and not endpoints_given and not was_reached:
-                line += "; 'kvorum up' starts a cluster, --endpoints names another one"
+            # TLS errors and most specific errors, such as those of a backup, include a remedy.
+            is_tls_error = " TLS" in line or "certificate" in line
+            is_general = line.startswith(("no endpoint ", "no node ")) or "no leader" in line
+            needs_hint = not is_tls_error and (is_general or not endpoints_given)
+            if type(error) is Unavailable and needs_hint:
+                line += unreachable_hint(endpoints_given=endpoints_given)
             return Stop(Exit.UNAVAILABLE, line)
         case Unauthenticated() if "give a user" in line:
             options = "--user and --password-file, or --tls-certificate and --tls-key"

@@ -319,7 +319,7 @@ groups:
           summary: "A transaction in {{ $labels.job }} has been in doubt for {{ $value | humanizeDuration }}"
           description: >-
             Its locks block other requests for the same keys. The partition that decides it has no
-            leader or is unreachable. 'kvorum transactions' lists such transactions.
+            leader or is unreachable. 'kvorum transactions list' shows such transactions.
           manual: docs/operate/monitoring.md#state-and-disk
 
   - name: kvorum.load

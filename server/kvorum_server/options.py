@@ -230,7 +230,10 @@ def _from_flags(arguments: Sequence[str]) -> dict[str, _RawValue]:
     known, unknown = _parser().parse_known_args(arguments)
     for argument in unknown:
         if not argument.startswith("-"):
-            raise ConfigError(f"unexpected argument {argument!r}: options start with --")
+            raise ConfigError(
+                f"unexpected argument {argument!r}: options start with --; kvorum-server --help "
+                "lists the options and subcommands"
+            )
         flag = argument.partition("=")[0]
         raise ConfigError(
             f"{flag} is not an option" + _suggestion(flag, map(flag_of, [*_OPTIONS, "config"]))
@@ -370,7 +373,7 @@ def _convert_amount(name: str, given: _RawValue) -> int:
     factor = factors.get(fold(amount[2])) if amount else None
     value = Fraction(amount[1]) * factor if amount and factor else None
     if value is None or value.denominator != 1 or value < minimum:
-        with_suffix = f", with or without {', '.join(suffixes)}" if suffixes else ""
+        with_suffix = f", optionally with a unit ({', '.join(suffixes)})" if suffixes else ""
         raise given.invalid(
             f"the option {name} must be an integer of at least {minimum}{with_suffix}"
         )

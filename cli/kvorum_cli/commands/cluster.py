@@ -26,7 +26,7 @@ from kvorum import (
     ReclaimedSpace,
     Unavailable,
 )
-from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.exits import Exit, Stop, unreachable_hint
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -74,7 +74,7 @@ def status(watch: bool) -> None:
     views = call(lambda client: query_nodes(client, chosen))
     _show(chosen, views)
     if all(view.status is None for view in views):
-        hint = "" if chosen.endpoints_given else "; 'kvorum up' starts a cluster"
+        hint = unreachable_hint(endpoints_given=chosen.endpoints_given)
         raise Stop(Exit.UNAVAILABLE, f"no node answers at {chosen.endpoints_or_default}{hint}")
     check_all_partitions_reachable([view.status for view in views if view.status is not None])
 

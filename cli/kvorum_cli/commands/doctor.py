@@ -133,7 +133,7 @@ async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Probl
         Problem(
             "warning",
             f"transaction {one.id} has kept {one.locks} locks for {one.age:.0f} s",
-            "'kvorum transactions' shows what it waits for",
+            "'kvorum transactions list' shows what it waits for",
         )
         for one in transactions
         if one.age > LOCKS_SECONDS_MAX

@@ -116,8 +116,8 @@ def resolve(transaction: str) -> None:
 
     The outcome is pending, committed or aborted, or forgotten for a very old transaction.
 
-    For a transaction that 'kvorum transactions' lists, the first characters of the ID are enough. A
-    finished transaction requires the full ID, which you can get from 'AsyncClient.transaction' or
+    For a transaction that 'kvorum transactions list' shows, the first characters of the ID are
+    enough. A finished transaction requires the full ID, which you can get from 'Transaction.id' or
     from an UnknownOutcome error.
     """
 

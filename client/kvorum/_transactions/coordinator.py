@@ -71,7 +71,10 @@ def identity_of(text: str) -> TransactionId:
     except ValueError:
         identity = TransactionId()
     if len(identity.number) != NUMBER_BYTES:
-        raise InvalidRequest(f"{text!r} is not the id of a transaction")
+        raise InvalidRequest(
+            f"{text!r} is not the id of a transaction; pass the full id, from Transaction.id or "
+            "from an UnknownOutcome error"
+        )
     return identity
 
 

@@ -23,7 +23,7 @@ class DirectoryInUse(StorageError):
 
     def __init__(self, directory: str) -> None:
         super().__init__(
-            f"{directory} is in use by another kvorum-server; stop it or give this node its own "
+            f"{directory} is in use by another kvorum-server; stop it first, or choose another "
             "--data directory"
         )
         self.directory = directory

@@ -30,6 +30,8 @@ from kvorum_cli.exits import Exit
 from kvorum_cli.main import COMMANDS, cli, main, run
 from tests.kit.cluster import UNREACHABLE
 
+CHECK_NODES = "check that the nodes are running and that the endpoints are correct"
+
 PROGRAM = "from kvorum_cli.main import main; main()"
 """The console script, for tests that need a separate process."""
 
@@ -258,7 +260,7 @@ def test_unreachable_cluster_fails_with_one_line_within_timeout(
     assert f"{UNREACHABLE} connection refused" in line
 
 
-def test_unavailable_default_endpoints_error_suggests_up(
+def test_unreachable_cluster_error_has_one_remedy(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     error = kvorum.Unavailable("no endpoint could serve get")
@@ -266,14 +268,16 @@ def test_unavailable_default_endpoints_error_suggests_up(
     assert message == (
         "no endpoint could serve get; 'kvorum up' starts a cluster, --endpoints names another one"
     )
-    assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == str(error)
+    assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == f"{error}; {CHECK_NODES}"
+    specific = kvorum.Unavailable("n1:1 does not respond; back up from another node")
+    assert str(exits.stop_for(specific, "backup save", endpoints_given=True)) == str(specific)
 
 
 def test_status_shows_unreachable_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--endpoints", UNREACHABLE]) == Exit.UNAVAILABLE
     captured = capsys.readouterr()
     assert re.search(rf"-\s+{UNREACHABLE}.*unreachable: connection refused\n", captured.out)
-    assert captured.err == f"kvorum: no node answers at {UNREACHABLE}\n"
+    assert captured.err == f"kvorum: no node answers at {UNREACHABLE}; {CHECK_NODES}\n"
 
 
 def test_bench_without_cluster_exits_unavailable(capsys: pytest.CaptureFixture[str]) -> None:

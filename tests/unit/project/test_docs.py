@@ -28,8 +28,8 @@ DOCUMENTS = sorted(
 
 SOURCE_ROOTS = ("", "server/kvorum_server", "client/kvorum", "cli/kvorum_cli", "proto", "tests")
 
-TABLE_START = "<!-- Made from server/kvorum_server/config.py by `make fix`. -->\n"
-TABLE_END = "<!-- End of what is made. -->\n"
+TABLE_START = "<!-- Generated from server/kvorum_server/config.py by `make fix`. -->\n"
+TABLE_END = "<!-- End of generated text. -->\n"
 
 
 def read(path: str | Path) -> str:

@@ -109,8 +109,8 @@ def test_toml_value_of_wrong_type_is_rejected(literal: str, tmp_path: Path) -> N
 
 def test_size_suffix_on_duration_is_rejected() -> None:
     assert reason(["--tick-ms", "1MiB"]) == (
-        "--tick-ms is '1MiB'; the option tick_ms must be an integer of at least 1, with or "
-        "without d, h, min, s, ms, m"
+        "--tick-ms is '1MiB'; the option tick_ms must be an integer of at least 1, optionally "
+        "with a unit (d, h, min, s, ms, m)"
     )
 
 
@@ -163,7 +163,10 @@ def test_unknown_option_error_suggests_closest_match(tmp_path: Path) -> None:
 
 def test_unknown_option_without_match_points_to_help() -> None:
     assert reason(["--zzz"]) == "--zzz is not an option; kvorum-server --help lists all options"
-    assert reason(["serve"]) == "unexpected argument 'serve': options start with --"
+    assert reason(["serve"]) == (
+        "unexpected argument 'serve': options start with --; kvorum-server --help lists the "
+        "options and subcommands"
+    )
 
 
 def test_flag_without_value_is_rejected() -> None:
