@@ -54,7 +54,7 @@ INT64_MAX = (1 << 63) - 1
 DATA_DEFAULT = "./kvorum-data"
 """The default data directory of ``kvorum up`` and ``kvorum down``."""
 CERTIFICATES_DEFAULT = "./kvorum-certs"
-"""The default directory of ``kvorum cert``."""
+"""The default directory in which ``kvorum cert`` stores the CA and the certificates it issues."""
 CA_DAYS_DEFAULT = 3650
 """The default validity of a CA certificate, in days."""
 DAYS_DEFAULT = 365
@@ -164,8 +164,8 @@ def call(
 ) -> T:
     """Run `operation` with a new client and return its result. Raise Stop on an SDK error.
 
-    `about` names the command's argument in error messages. `endpoints` and `tls` override the
-    global options.
+    `about` is the key or name that the command acts on; it is shown in error messages. `endpoints`
+    and `tls` override the global options.
     """
     chosen = settings()
 

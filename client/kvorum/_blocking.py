@@ -213,13 +213,13 @@ def attribute(of: Callable[[A], T]) -> Attribute[T]: ...
 @overload
 def attribute(of: Callable[[A], B], twin: Twin[B, W]) -> Attribute[W]: ...
 def attribute(of: Any, twin: Twin[Any, Any] | None = None) -> Any:
-    """Return a property that exposes a property of an asyncio class on its blocking wrapper.
+    """Return a property for a class of the synchronous client API. The property reads its value
+    from the async object that the class wraps.
 
-    The argument `of` is the original property. Its getter must not modify anything or wait, because
-    it runs in the application's thread.
+    `of` is the property of the async class. Its getter must not modify anything or wait, because it
+    runs in the application's thread.
 
-    If the property's value is itself an asyncio object, pass the wrapper class for that value as
-    `twin`.
+    If the value also needs a synchronous wrapper, pass that wrapper's class as `twin`.
     """
 
     def read(self: Blocking[Any]) -> Any:
@@ -396,9 +396,9 @@ class BlockingIterator(Iterator[T]):
 
     def __init__(self, original: AsyncIterator[T], thread: LoopThread) -> None:
         self._pending: dict[str, LoopCall[Iterable[T] | None]] = {}
-        """The unfinished request for the next page of items, if any, under the key "page".
+        """A dict that is either empty or maps "page" to the pending request for the next page.
 
-        It is kept after a `KeyboardInterrupt`, so that no items are lost if the iteration
+        The request is kept after a `KeyboardInterrupt`, so that no items are lost if the iteration
         continues.
         """
         self._original: AsyncIterator[T] | None = original

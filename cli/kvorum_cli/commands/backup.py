@@ -285,12 +285,16 @@ def restore(
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
     affected. Run the command as the user that will run the node.
 
-    To restore onto several machines, run this command on each of them with --name and the same
-    --revision-min. Use the output of 'date +%s%6N' (microseconds since 1970), because no earlier
-    revision is that high. A local restore uses that value by default.
+    --revision-min is the lowest revision at which the new cluster may start. Revisions serve as the
+    fencing tokens of locks. If two restores of FILE start at the same revision, they issue the same
+    tokens, and a stale lock holder could be accepted as the current one.
 
-    If you omit --revision-min on several machines, two restores of FILE issue the same fencing
-    tokens. A stale lock holder could then be accepted as the current one.
+    To restore onto several machines, first run 'date +%s%6N' once. It prints the current time in
+    microseconds, so each restore gets a higher number. Then run this command on each machine with
+    --name, and pass that number as --revision-min.
+
+    Without --name, all nodes are created on this machine. --revision-min then defaults to the
+    current time in microseconds, unless you give --revision-bump.
     """
     machine = (name, initial_cluster, token)
     if any(machine) and not all(machine):

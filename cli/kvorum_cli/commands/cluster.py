@@ -263,8 +263,10 @@ def compact(revision: int | None, keep: int | None, group: int | None, reclaim: 
 
     Nodes normally free the disk space gradually. With --reclaim, they rewrite their database files
     now, which can take minutes. The command then prints each node's disk usage before and after,
-    and exits with 9 if a node did not finish. Without REVISION and --keep, --reclaim frees the
-    space of earlier compactions.
+    and exits with 9 if a node did not finish.
+
+    If --reclaim is the only argument, no more history is discarded. The nodes only free the space
+    left by earlier compactions.
     """
     if reclaim and revision is None and keep is None and group is None:
         _reclaim({})

@@ -108,7 +108,10 @@ class Expiries:
         """
 
     async def entries(self, items: list[Item]) -> list[Entry]:
-        """Return `items` with their TTLs. Omit keys that have expired since they were read."""
+        """Convert the key-value pairs `items` to export records, which include the remaining TTL.
+
+        Keys that have expired since they were read are omitted.
+        """
         leased = [item for item in items if item.lease]
         found = await asyncio.gather(*map(self._leased_entry, leased))
         by_key = {entry.key: entry for entry in found if entry is not None}

@@ -148,9 +148,10 @@ def _opened(file: str) -> Iterator[BinaryIO]:
 
 
 def _read(file: BinaryIO, name: str, spool: Spool, old: bytes, new: bytes) -> None:
-    """Add the entries of `file` to `spool`, replacing the key prefix `old` with `new`.
+    """Parse the key-value pairs in `file`, and append them to the temporary storage `spool`.
 
-    `name` identifies the file in warnings. Raise `InputError` at the first invalid entry.
+    In each key, the prefix `old` is replaced with `new`. `name` is the file name to show in
+    warnings. Raise `InputError` at the first invalid pair.
     """
     reader = EntryReader(file)
     # In a pipeline, the preceding command may be drawing its own progress bar.
@@ -189,9 +190,11 @@ def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:
 
 
 async def _check_limits(client: AsyncClient, spool: Spool) -> None:
-    """Raise `InputError` if an import exceeds the cluster's limits on key size, value size or TTL.
-    Only the most extreme entries are tested, and nothing is written.
+    """Raise `InputError` if a key-value pair to be imported exceeds the cluster's limits on key
+    size, value size or TTL. No key is written.
     """
+    # It is enough to send the entries with the longest key, the largest value, and the longest and
+    # shortest TTL.
     for line, entry in sorted({extreme[1:] for extreme in spool.extremes.values()}, key=_line_of):
         try:
             # A node checks both branches of a txn, but without conditions this one never runs.

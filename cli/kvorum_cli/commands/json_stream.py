@@ -22,7 +22,10 @@ VALUE_CHARACTERS_MAX = 16 << 20
 The largest key-value pair fits, even if every byte is written as a six-character escape.
 """
 LOOKAHEAD = 64
-"""The number of characters that `JsonStream.starts_with` can match."""
+"""The minimum number of unread characters to buffer, unless the file ends first.
+
+A pattern passed to `JsonStream.starts_with` must not need more characters than this.
+"""
 _SPACE = re.compile("[ \t\n\ufeff\x1a]*")
 """Matches the whitespace to skip between JSON tokens.
 

@@ -43,7 +43,10 @@ class Entry(NamedTuple):
     ttl: float | None = None
     """The seconds until the key expires, or None if it does not expire."""
     lease: str = ""
-    """A label that is equal for keys that expire together; empty if the key expires alone."""
+    """A label for the key's lease. On import, keys with a TTL and the same label share one lease.
+
+    The label is empty if the key has its own TTL or never expires.
+    """
 
 
 def export_line(entry: Entry) -> str:

@@ -34,7 +34,10 @@ INT64 = Number(-(1 << 63))
 REVISION = Number(1)
 STANDARD_INPUT = "-"
 VALUE_BYTES_MAX = 2 << 20
-"""No request can carry a larger value, regardless of the node configuration."""
+"""The maximum size of a key's value that the CLI reads from a file or standard input.
+
+A larger value would not fit in a request, regardless of the node configuration.
+"""
 NAME_LENGTH_MAX = 60
 """The maximum number of characters of a key or value to quote in an error message.
 

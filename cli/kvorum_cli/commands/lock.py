@@ -60,9 +60,10 @@ def lock(name: str, command: tuple[str, ...], ttl: float, no_wait: bool) -> int:
     exits with 3 if the lock was not acquired. Otherwise exits with the code of COMMAND.
 
     The lock is renewed while COMMAND runs, and released when COMMAND and its child processes have
-    exited. If the lock cannot be renewed, COMMAND gets SIGTERM when a quarter of --ttl is left (at
-    most five seconds), and SIGKILL before another client can acquire the lock; the exit code is
-    then 7. COMMAND is also killed if it is suspended (Ctrl-Z) for longer than --ttl.
+    exited. If the lock cannot be renewed, COMMAND gets SIGTERM five seconds before the lock
+    expires. If --ttl is under 20 seconds, that margin is a quarter of --ttl instead. SIGKILL
+    follows before another client can acquire the lock. The exit code is then 7. COMMAND is also
+    killed if it is suspended (Ctrl-Z) for longer than --ttl.
 
     A lock cannot stop a write that is already in flight, or a paused machine that resumes. To guard
     against these, COMMAND receives KVORUM_FENCING_TOKEN, which is greater than the token of every
@@ -133,7 +134,10 @@ def environment(held: Lock | Job, where: ClusterEndpoints) -> dict[str, str]:
 
 
 def whoami(process: int | None = None) -> str:
-    """Describe this process, or `process`, as ``user@host, process PID``."""
+    """Return ``user@host, process PID`` for the current user and machine.
+
+    `process` is the PID to show. It defaults to the PID of the current process.
+    """
     try:
         user = getpass.getuser()
     except (KeyError, OSError):  # in a container, the UID may have no user name

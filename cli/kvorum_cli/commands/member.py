@@ -42,9 +42,9 @@ T = TypeVar("T")
 
 EXPECTED_FIRST_LEVEL = 2
 """The lowest feature level (cluster-wide protocol version) at which ``kvorum member remove`` can
-tell a member from its pending replacement of the same name.
+cancel a ``kvorum member replace`` whose new node has the old member's name.
 
-From this level on, removing that name removes only the replacement. Below it, both are removed.
+At lower levels, a request to remove that name would remove both the old member and the new node.
 """
 
 POLL_SECONDS = 0.2
@@ -504,7 +504,11 @@ async def _groups_with_other_leader(client: AsyncClient, name: str, groups: list
 
 
 class ProgressLine:
-    """A progress line on standard error: overwritten on a terminal, otherwise one per change."""
+    """Shows a progress message on standard error.
+
+    On a terminal, each new message overwrites the previous one. Otherwise, each new message is
+    printed on its own line.
+    """
 
     def __init__(self) -> None:
         self._shown = ""

@@ -115,7 +115,9 @@ def ring_parts(target: Console, view: RingView) -> list[RenderableType]:
 
 
 def json_ring(view: RingView) -> dict[str, object]:
-    """Return the JSON form of the nodes and partitions."""
+    """Return the JSON output of ``kvorum ring``, the command that shows which nodes store each
+    partition of the cluster.
+    """
     return {
         "nodes": [dataclasses.asdict(node) for node in view.nodes],
         "partitions": list(map(json_partition, view.partitions)),

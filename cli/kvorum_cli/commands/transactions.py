@@ -23,7 +23,7 @@ from kvorum_cli.views.output import write_json, write_line
 from kvorum_cli.views.table import console, print_renderables, table_of
 
 SHOWN_ID_LENGTH = 12
-"""The length of the displayed ID prefix, which the commands also accept."""
+"""The number of leading characters of a transaction ID that ``kvorum transactions list`` shows."""
 
 
 @click.group(cls=CommandGroup)
@@ -112,9 +112,10 @@ def show(transaction: str) -> None:
 )
 @click.argument("transaction", metavar="ID")
 def resolve(transaction: str) -> None:
-    """Show a transaction's outcome and when its locks end.
+    """Show whether a transaction has committed.
 
-    The outcome is pending, committed or aborted, or forgotten for a very old transaction.
+    The outcome is pending, committed or aborted, or forgotten for a very old transaction. For a
+    pending transaction that holds locks, the command also shows how long its client has to commit.
 
     For a transaction that 'kvorum transactions list' shows, the first characters of the ID are
     enough. A finished transaction requires the full ID, which you can get from 'Transaction.id' or

@@ -394,8 +394,8 @@ def enable(admin: str | None) -> None:
 
 
 async def _check_enable(client: AsyncClient, admin: str | None) -> None:
-    """Raise `Stop` if ``kvorum auth enable`` would lock out the user who runs it, or would give
-    other users more permissions by accident.
+    """Raise `Stop` if it is unsafe to run ``kvorum auth enable``, for example because the command
+    would lock out the user who runs it.
 
     `admin` is the value of the ``--admin`` option, or None.
     """

@@ -103,10 +103,10 @@ class ClusterEndpoints:
         """Enter the context manager `acquisition`, which acquires a lock, leadership or queue job,
         and yield its result.
 
-        Acquiring can take a long time, during which the cluster's members may change. Their
-        addresses are therefore read from `client` again before the yield.
+        Before yielding, update `self.learned` with the current addresses of the cluster's members.
         """
         async with self.following(client), acquisition as held:
+            # Acquiring can take a long time, during which the cluster's members may change.
             await self.refresh(client)
             yield held
 

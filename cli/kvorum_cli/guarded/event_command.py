@@ -126,8 +126,8 @@ class EventCommand:
         _send_to(descendants, signal.SIGCONT)
 
     def _processes(self) -> set[int]:
-        """Return the PIDs of the processes that still run for the current watch event: the user's
-        shell command and its descendants.
+        """Return the PIDs of the shell command that ``kvorum watch --exec`` started last, and of
+        its descendants. Processes that have exited are omitted.
         """
         process = self._process
         assert process is not None, "it was started"

@@ -40,19 +40,19 @@ POLL_SHARE, POLL_SECONDS_MAX = 0.1, 1.0
 the lease's TTL, but at most POLL_SECONDS_MAX seconds.
 """
 GRACE_SHARE = 0.25
-"""The fraction of a lease's TTL that a child command gets for shutting down.
+"""How long before a lease expires the CLI sends SIGTERM, as a fraction of the lease's TTL.
 
-If the lease is not renewed, the command receives SIGTERM when this fraction remains. For long TTLs,
-`watchdog.GRACE_SECONDS` limits that time.
+The signal goes to the user's command, such as COMMAND in ``kvorum lock NAME -- COMMAND``. The time
+is capped at `watchdog.GRACE_SECONDS`.
 """
 SPARE_SHARE, SPARE_SECONDS_MAX = 0.05, 1.0
 """How long before its lease expires a child command receives SIGKILL. It is SPARE_SHARE times the
 lease's TTL, but at most SPARE_SECONDS_MAX seconds. The margin is needed because a kill takes time.
 """
 DRIFT_SHARE = 0.001
-"""The allowance for clock drift, as a fraction of a lease's TTL.
+"""The safety margin for clock drift, as a fraction of a lease's TTL.
 
-A child command whose lease is about to expire receives SIGTERM and SIGKILL earlier by this amount.
+For example, the CLI treats a lease of 1000 seconds as if it expired one second early.
 """
 
 
@@ -226,9 +226,8 @@ class HeldCommand:
     async def _until_lost(self, held: Held) -> bool:
         """Wait until `held` (a lock, election leadership or queue job) is lost or about to expire.
 
-        Return True if the user's command is still running at that time, and print a message that it
-        is being stopped. Otherwise return False. The wait does not end early when the command
-        exits.
+        Return whether the user's command is still running at that time. The caller must then stop
+        the command. If the command exits first, the caller must cancel this wait.
         """
         while pause := self._schedule.pause(remaining := held.remaining):
             self._allow(remaining)  # postpone the time at which the watchdog kills the child

@@ -80,11 +80,14 @@ class Terminal:
         return True
 
     def suspend(self, group: int, number: int, note: str) -> None:
-        """Apply shell-style job control after the signal `number` has suspended a child process.
-        `group` is the child's process group.
+        """Handle the suspension of the child process group `group` by the signal `number`.
 
-        For example, after Ctrl-Z, print the message `note` and suspend the CLI too. When the shell
-        resumes the CLI, resume the child.
+        Normally, as after Ctrl-Z, print `note` and suspend the CLI too. When the shell resumes the
+        CLI, resume the child.
+
+        There are two exceptions. If the child only needs the terminal and can have it, resume the
+        child immediately. If no shell would resume the CLI, keep the CLI running and leave the
+        child suspended.
         """
         # SIGTTIN or SIGTTOU means that the child tried to use the terminal from the background. If
         # the child can be moved to the foreground, it can continue immediately.

@@ -362,7 +362,7 @@ def try_line(endpoints: str) -> str:
 
 
 def json_cluster(cluster: LocalCluster) -> dict[str, object]:
-    """Return the JSON form of the cluster's endpoints and processes."""
+    """Describe a local cluster for JSON output, including each node's address, PID and log file."""
     return {
         "data": str(cluster.directory),
         "endpoints": cluster.manifest.endpoints,

@@ -91,8 +91,10 @@ class EtcdStore:
             request.key = page.kvs[-1].key + b"\x00"
 
     async def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:
-        """Watch the keys with `prefix`, and yield their changes in batches. Changes up to and
-        including the revision in `after` are skipped.
+        """Watch the keys with `prefix`, and yield their changes in batches.
+
+        `after` maps each partition to a revision; only newer changes are yielded. An etcd cluster
+        counts as a single partition with the number 1.
         """
         (key, end), last_event = range_of(prefix), after[1]
         while True:

@@ -13,10 +13,9 @@ CONCURRENT_REQUESTS_MAX = 32
 
 class Leases:
     """Copies the source cluster's leases to the destination cluster, with the same id and TTL.
-    Background tasks in the task group `tasks` renew the copies.
 
-    A copy is never revoked, because other keys may use it. When the original ends, the source
-    reports the deletion of its keys, and the copy expires.
+    A background task in the task group `tasks` renews each copy until the original lease ends. The
+    copy is then left to expire. It is not revoked, because other keys may be attached to it.
     """
 
     def __init__(
@@ -28,9 +27,7 @@ class Leases:
         self._tasks = tasks
         self._requests = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self.held: set[int] = set()
-        """The ids of the source cluster's leases that ``kvorum mirror`` has copied to the
-        destination cluster and keeps alive there.
-        """
+        """The ids of the source leases whose copies in the destination are being renewed."""
 
     async def prepare(self, entries: Sequence[Entry]) -> list[Entry]:
         """Convert `entries`, key-value pairs read from the source cluster, into the writes that
@@ -56,11 +53,10 @@ class Leases:
                 group.create_task(self._renew(lease))
 
     async def restore(self, copy: int) -> bool:
-        """Grant the lease with the ID `copy` again, after it has expired in the destination
-        cluster.
+        """Recreate an expired lease in the cluster to which ``kvorum mirror`` copies keys.
 
-        This lease is a copy that ``kvorum mirror`` made of a lease in the source cluster. Return
-        True on success, or False if the source lease no longer exists.
+        `copy` is the ID of the expired lease. Return True on success, or False if the original
+        lease in the source cluster no longer exists.
         """
         originals = [lease for lease in (copy, copy - 2**63) if lease in self.held]
         return bool(originals and await self._renew(originals[0]))
@@ -105,8 +101,10 @@ class Leases:
         self.held.discard(lease)
 
     async def _renew(self, lease: int) -> float:
-        """Renew the destination cluster's copy of the source lease `lease`, and return its TTL.
-        Return 0 if the source lease has ended.
+        """Renew the destination cluster's copy of the source lease `lease`.
+
+        Return the TTL in seconds with which the source lease was granted. If the source lease has
+        ended, renew nothing and return 0.
         """
         async with self._requests:
             if (state := await self._source.lease(lease)) is None:

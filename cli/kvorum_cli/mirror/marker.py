@@ -40,17 +40,20 @@ class Marker(NamedTuple):
     """
 
     origin: str = ""
-    """A hash of the mirror's configuration: the id of the cluster that it copies, and the key
-    prefixes that it skips. A restarted mirror ignores a marker that has a different hash.
+    """A hash of the source cluster's id and of the key prefixes that ``kvorum mirror`` excludes.
+
+    After a restart, the mirror compares this hash to recognize the records that it wrote earlier.
     """
     process: str = ""
     source_revision: int = 0
-    """The sum of the source cluster's partition revisions at the time this marker was written."""
+    """The latest known revision of the cluster that ``kvorum mirror`` copies from, summed over that
+    cluster's partitions.
+    """
     large_key: str = ""
-    """The hash of a key that the mirror is about to write with a plain put, or "" if there is none.
+    """The hash of the key that ``kvorum mirror`` will write next, if its value is too large for a
+    txn. Otherwise "".
 
-    The mirror does this when a value is too large for a txn. It assumes that a change to this key
-    is its own write, not a write by another client.
+    After a crash, the mirror uses this hash to recognize that write as its own.
     """
     nonce: str = ""
     checked: int = 0
@@ -94,10 +97,11 @@ class Marker(NamedTuple):
         return marker if all(isinstance(number, int) for number in numbers) else cls()
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether this record shows that ``kvorum mirror`` made the key change `entry`
-        itself, or has already checked that change.
+        """Return whether `entry`, a change to a key, is exempt from the conflict check of ``kvorum
+        mirror``.
 
-        False means that another client may have changed the key in the destination cluster.
+        A conflict is a write to the destination cluster by another client. A change is exempt if
+        the mirror made it, or if its revision is at most `self.checked`.
         """
         return (
             entry.revision <= self.checked  # an earlier check for conflicts included this revision
@@ -146,8 +150,8 @@ class Markers:
         self.source_revision = 0
         """The latest known revision of the cluster being copied, summed over its partitions.
 
-        It is stored in the destination cluster with each write, so that a later run can detect that
-        the source was emptied or restored.
+        ``kvorum mirror`` saves this number in the destination cluster. If the number is lower after
+        a restart, the source was probably emptied or restored from a backup.
         """
 
     async def read(self, partition: int, revision: int = 0) -> Marker:
@@ -157,11 +161,14 @@ class Markers:
         return Marker.decode(await self._destination.get(self._keys[partition], revision))
 
     async def check_destination(self, revisions: Revisions) -> None:
-        """Raise Stop if the destination cluster has a key, among those to be copied, that was
-        written by a client other than ``kvorum mirror``.
+        """Check that ``kvorum mirror`` can copy keys to the destination cluster without overwriting
+        another client's data. Raise Stop if it cannot.
 
-        Also raise Stop if another mirror has taken over, or if the source cluster's revision has
-        decreased. `revisions` maps each destination partition to the revision at which to read it.
+        Also raise Stop if a second mirror process has replaced this one, or if the source cluster's
+        revision has decreased.
+
+        `revisions` maps each destination partition to the revision at which that partition is
+        checked.
         """
         markers = {}
         for partition, revision in revisions.items():
@@ -188,8 +195,8 @@ class Markers:
         """Register this process as the only ``kvorum mirror`` that may write the selected key
         prefix in the destination cluster. An earlier mirror process fails at its next write.
 
-        `revisions` maps each destination partition to a revision. The mirror treats only later
-        writes by other clients as errors.
+        `revisions` maps each destination partition to a revision. After that revision, a write to a
+        mirrored key by any other client counts as a conflict.
         """
         # Overwrite each partition's marker key. A mirror writes only if that key still has the
         # value that the same mirror stored.
@@ -214,10 +221,11 @@ class Markers:
             self._advance(partition, revision)
 
     def covers(self, entry: Entry) -> bool:
-        """Return whether ``kvorum mirror`` made the key change `entry` itself, or has already
-        checked that change.
+        """Return whether `entry`, a change to a key, is exempt from the conflict check of ``kvorum
+        mirror``.
 
-        False means that another client may have changed the key in the destination cluster.
+        A conflict is a write to the destination cluster by another client. A change is exempt if
+        the mirror made it, or if an earlier conflict check included its revision.
         """
         return self._current[partition_in(self._destination, entry.key)].covers(entry)
 
@@ -230,8 +238,8 @@ class Markers:
         """Write the key-value pairs `entries` to `partition` of the destination cluster, in one
         txn. Raise Stop if another ``kvorum mirror`` process has taken over the destination.
 
-        If the caller will next write a key with `put`, it must pass that key as `large_key`. That
-        write is then not mistaken for another client's.
+        A value that is too large for a txn requires two calls. First call this method with the
+        value's key as `large_key`, and then write the value with `put`.
         """
         # The txn also replaces the partition's marker key, and fails if that key was changed.
         # The marker names `large_key`, so that the later put is not reported as a conflict.

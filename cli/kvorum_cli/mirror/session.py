@@ -1,8 +1,10 @@
-"""One attempt to copy the source and follow it, which lasts until a cluster fails.
+"""One attempt by ``kvorum mirror`` to keep a destination cluster in sync with a source cluster.
 
-An attempt does not rely on a saved position. It compares a snapshot of the source with the
-destination, writes the differences, and then applies the changes after that snapshot. The first
-start, a restart after a crash and a restart after compaction are therefore the same procedure.
+The attempt compares a snapshot of the source with the destination and writes the differences. It
+then applies the source's later changes, until either cluster fails.
+
+Every attempt starts with this full comparison, instead of resuming where the last one stopped. The
+first start, a restart after a crash and a restart after compaction therefore work the same way.
 """
 
 import asyncio

@@ -99,7 +99,10 @@ class Store(Protocol):
         ...
 
     def scan(self, prefix: bytes, revisions: Revisions) -> AsyncGenerator[Entry, None]:
-        """Yield the keys with `prefix` as of `revisions`, in key order."""
+        """Yield the key-value pairs whose key starts with `prefix`, in key order.
+
+        `revisions` maps each partition to the revision at which that partition is read.
+        """
         ...
 
     def watch(self, prefix: bytes, after: Revisions) -> AsyncGenerator[Changes, None]:

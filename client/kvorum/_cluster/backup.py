@@ -117,13 +117,13 @@ class BackupMethods(KeyValue):
 
         Args:
             file: A file opened for binary writing.
-            source: The name of the node to read from, such as a follower. By default, and for
-                partitions that this node does not hold, the leaders are used.
-            without: The groups of permanently lost partitions. They are saved as empty, so that the
-                rest can be restored.
+            source: The name of the node to read from, such as a follower. A partition is read from
+                its leader if `source` is omitted or has no replica of that partition.
+            without: The numbers (`Partition.group`) of permanently lost partitions. These
+                partitions are saved as empty, so that the rest can be restored.
             progress: Called with the number of items and bytes written so far.
-            timeout: The deadline for each step, in seconds. A node always gets at least 15 seconds
-                to send the next chunk.
+            timeout: The timeout in seconds for each request, not for the whole backup. A node
+                always gets at least 15 seconds to send the next chunk of data.
 
         Returns:
             A summary of the backup.
@@ -332,7 +332,12 @@ class _Backup:
                 self._write_chunk(chunk, opened.endpoint)
 
     async def _confirm(self, opened: _Opened) -> None:
-        """Notify the node that sent the snapshot `opened` that the backup file is complete."""
+        """Notify a node that the backup file is complete, so that the node records the backup's
+        time.
+
+        `opened` is a snapshot stream that was read for this backup. Its sender is the node to
+        notify.
+        """
         endpoint, dial = opened.endpoint, self._caller.environment.dial
         request = BackupRequest(group=opened.start.group.group, confirmation=True)
         stream = responses(dial, endpoint, "Cluster/Backup", request.SerializeToString())

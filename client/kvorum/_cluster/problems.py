@@ -112,8 +112,9 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
 
 
 def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, bool]]:
-    """Yield each replication group's id, its voters, and whether a node reports that it leads the
-    group.
+    """Yield ``(group id, voters, has_leader)`` for each Raft group.
+
+    `has_leader` is True if any node reports that it is the group's leader in the latest term.
     """
     members = members_of(cluster)
     responsive = {node.identity for node in cluster.nodes}

@@ -1,4 +1,8 @@
-"""Derive risks to a currently healthy cluster. No I/O. See `problems.py` for current problems."""
+"""Find conditions in a cluster's status report that may cause problems later, such as a certificate
+that expires soon.
+
+This module does no I/O. See `problems.py` for problems that already affect the cluster.
+"""
 
 from collections.abc import Iterator
 

@@ -399,11 +399,11 @@ def _grants(
 
 
 def _check_granted(change: ChangeRole, known: Accounts) -> None:
-    """Raise `InvalidRequest` if a request to change a role would remove a permission or a user that
-    the role does not have.
+    """Raise `InvalidRequest` if the request `change` revokes something that was not granted: either
+    a permission from a role, or a role from a user.
 
-    `change` is the request. `known` holds the cluster's current users and roles. Without this
-    check, a typo would look like a successful revocation.
+    `known` holds the cluster's current users and roles. Without this check, a typo would look like
+    a successful revocation.
     """
     roles = {role.name: role for role in known.roles}
     _check_known("role", change.name, list(roles))
