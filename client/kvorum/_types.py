@@ -328,7 +328,9 @@ class Member:
     learner: bool = False
     """The member replicates data but does not vote until it is promoted."""
     leaving: bool = False
-    """The member was removed or replaced, and its groups are still removing its replicas."""
+    """Whether the removal of this member from the cluster has started but not yet finished.
+    Replacing a member also removes it.
+    """
     draining: bool = False
     """The member's partitions are moved to other nodes, but it remains a member."""
     zone: str = ""
@@ -757,7 +759,7 @@ class NodeStatus:
     log_bytes: int = 0
     """The size of the write-ahead log on disk."""
     state_bytes: int = 0
-    """The size of the keys and their history on disk."""
+    """The disk space that this node uses for keys and values, including their history."""
     client_streams: int = 0
     watches: int = 0
     in_flight: int = 0
@@ -800,7 +802,7 @@ class NodeStatus:
     accepts_plaintext: bool = False
     auth_enabled: bool = False
     administrators: int = 0
-    """The number of users with the capability `users`."""
+    """The number of users who may manage users and roles (the capability `users`)."""
     etcd_tag: str | None = None
     """The hash tag under which the node's etcd API stores its keys, as `{TAG}KEY`, so that they are
     all in one partition. Empty if no tag is configured. None if the node's release has no etcd API.

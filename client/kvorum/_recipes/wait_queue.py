@@ -8,8 +8,8 @@ A client gets one of a semaphore's N permits when fewer than N keys are ahead of
 client watches up to 2N - 1 keys directly ahead of its own. It reads the queue again when fewer than
 N of the watched keys remain, because it cannot get a permit earlier.
 
-Watching N keys would also be correct. With 2N - 1, the client waits until N of them are deleted. By
-then, the keys further ahead are usually deleted too, so the client rarely has to wait again.
+Watching only N keys would also be correct, but would cause more useless reads. The client would
+read the queue as soon as one watched key is deleted, often only to find that it must keep waiting.
 """
 
 import asyncio
@@ -164,7 +164,5 @@ class WaitQueue:
 def _nearest(start: bytes, end: bytes, limit: int) -> Range:
     """Return a range request for the `limit` highest keys in `[start, end)`, in descending order
     and without values.
-
-    In a wait queue, these are the entries that joined most recently.
     """
     return Range(key=start, range_end=end, limit=limit, reverse=True, keys_only=True)

@@ -97,15 +97,19 @@ class Phase(enum.Enum):
     PREPARE = enum.auto()
     DECIDE = enum.auto()
     SETTLE = enum.auto()
-    """The phase that follows if the commit request got no response. The client sends an abort
-    request to force an outcome. The abort has no effect if the transaction has already committed.
+    """The phase of a two-phase commit in which the client finds out whether an unanswered commit
+    request succeeded.
+
+    The client sends an abort request. If the transaction has already committed, the abort has no
+    effect, and the response reports the commit.
     """
     CONFIRM = enum.auto()
-    """The phase in which the client verifies that a transaction with an unanswered commit request
-    was really aborted.
+    """The phase of a two-phase commit in which the client checks whether a reported abort can be
+    trusted.
 
-    The cluster deletes old commit records. To a client that was suspended for a long time, a
-    committed transaction could otherwise appear aborted.
+    The cluster deletes old commit records, so an old committed transaction could appear aborted.
+    The client therefore sends a second request, which returns FORGOTTEN if the record may have been
+    deleted.
     """
     FINISHED = enum.auto()
 
@@ -209,12 +213,11 @@ class Coordinator:
         self.phase = Phase.FINISHED
 
     def _settled(self, response: "TransactionOutcome | KvorumError") -> None:
-        """Handle the cluster's report of this transaction's outcome, which the client requested
-        because its commit request got no response.
+        """Handle the `response` to a request for this transaction's outcome. The client sends such
+        requests if its commit request got no response.
 
-        Finish the commit, or advance to the phase that double-checks an apparent abort. Raise
-        `TransactionAborted` if the abort is confirmed. Raise `UnknownOutcome` if the outcome cannot
-        be determined.
+        Raise `TransactionAborted` once the transaction is known to be aborted. Raise
+        `UnknownOutcome` if the outcome cannot be determined.
         """
         if isinstance(response, KvorumError):
             raise self.late() from response

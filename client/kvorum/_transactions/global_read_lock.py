@@ -26,8 +26,8 @@ from kvorum_proto.command_pb2 import CommandBatch, Submission, TransactionOutcom
 HOLD_ROUNDS = 16
 """How long a backup may pause writes, as a multiple of the measured latency of one write.
 
-The time must suffice to wait for running transactions, to lock all Raft groups, and to open a TLS
-connection and a snapshot for each group.
+Within this time, the backup must wait for running transactions, block writes in every Raft group,
+and open a TLS connection and a snapshot for each group.
 """
 
 PAUSE_SECONDS = 0.002
@@ -70,8 +70,8 @@ async def global_read_lock(
 
 
 async def _round_trip(caller: Caller, groups: Sequence[int], timeout: float) -> float:
-    """Commit a no-op command in several Raft groups concurrently, and return the elapsed seconds.
-    This measures the commit latency.
+    """Measure the commit latency: commit a no-op command in each of the Raft groups `groups`
+    concurrently, and return the elapsed seconds.
     """
     loop = asyncio.get_running_loop()
     started_at, calls = loop.time(), []

@@ -31,7 +31,9 @@ from kvorum._types import Item
 from kvorum_proto.command_pb2 import TransactionPart
 
 Write: TypeAlias = Put | Delete | Increment
-"""A buffered write. Its key and value are bytes."""
+"""A put, delete or increment operation that a transaction buffers until it commits. Keys and values
+are already converted to bytes.
+"""
 
 
 def sum_of(value: bytes | None, increment: Increment) -> bytes:
@@ -123,8 +125,8 @@ class Scanned:
         self.reverse = reverse
         self.counts = dict.fromkeys(groups, 0)
         self.range: tuple[bytes, bytes] | None = None
-        """The key range `(start, end)` that the application has iterated over so far in this scan.
-        None until the iteration reaches its first key or its end.
+        """The key range `(start, end)` that this scan has covered so far. None if the scan has
+        neither returned a key nor finished.
         """
 
     def includes(self, key: bytes) -> bool:

@@ -50,10 +50,10 @@ class Reservation:
         return self._parts == _keys_only(parts)
 
     def protects_reads_of(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether an attempt of a transaction read exactly the keys that this object has
-        reserved for reading. Return False if the attempt read nothing.
+        """Return whether `parts` reads the same keys and ranges as the transaction attempt for
+        which this object was created. Return False if `parts` has no reads.
 
-        `parts` has the attempt's reads and writes by Raft group. The writes are ignored.
+        `parts` has the reads and writes of a later attempt, by Raft group.
         """
         reads = _reads_of(_keys_only(parts))
         return bool(reads) and reads == _reads_of(self._parts)
@@ -82,14 +82,16 @@ class Reservation:
     async def _wait(
         self, group: int, hold_seconds: float, deadline: float, *, activate: bool
     ) -> bool:
-        """Ask `group` to reserve this transaction's keys for `hold_seconds`, and wait until it
-        does. Return True on success, and False if the request fails or `deadline` passes.
+        """Ask the Raft group `group` to reserve this transaction's keys, which makes competing
+        transactions wait for up to `hold_seconds`.
 
-        While waiting, renew the reservations that other groups have already granted.
+        Return True once the group has granted the request. Return False if the request fails or
+        `deadline` passes.
         """
         loop, route = asyncio.get_running_loop(), self._caller.dispatcher.route(group)
         query = self._query(group, hold_seconds, activate=activate)
         while loop.time() < deadline:
+            # Renew the reservations in the other groups, so that they do not expire while waiting.
             if loop.time() - self._renewed_at > hold_seconds / 4:
                 self._renewed_at = loop.time()
                 self._send(sorted(self._granted - {group}), hold_seconds)

@@ -15,29 +15,35 @@ from kvorum_proto.command_pb2 import TransactionPart
 from kvorum_proto.wire.transaction_ids import RESERVATION_LEVEL
 
 RANDOM_RETRIES = 2
-"""The number of initial retries of a transaction that only wait for a random delay. Before later
-retries, the client reserves the transaction's keys so that competing transactions wait. Reserving
-costs extra round trips.
+"""The number of times that a conflicting transaction is retried after a simple random delay.
+
+For later retries, the client asks the cluster to make competing transactions wait, which costs
+extra round trips.
 """
 
 RANDOM_RETRIES_OF_READS = 10
-"""The replacement for `RANDOM_RETRIES` for a transaction that has read keys and cannot read them
-again, because it does not run in `run_transaction`. Only its commit is retried.
+"""The number of times that a commit is retried after a simple random delay, if the transaction has
+read keys and runs outside `run_transaction`.
 
-It is higher because the values that were read would probably change while the client waits in line
-for the keys.
+For later retries, the client waits until competing transactions have finished. This is a last
+resort, because they will probably change the keys that were read, and this transaction cannot read
+them again.
 """
 
 MISMATCHES_MAX = 8
-"""The number of times that a transaction keeps its key reservation although a failed attempt wrote
-different keys. After that, the client makes a new reservation for the new keys.
+"""The maximum number of times that a transaction reuses a reservation that does not match the keys
+that it tries to write.
+
+A reservation is a temporary claim on keys that makes competing transactions wait.
 """
 
 OVERRUNS_MAX = 2
-"""A transaction stops reserving its keys after this many attempts have outlasted their reservation.
+"""The number of overruns after which a transaction stops reserving keys. To reserve keys is to make
+competing transactions wait for a limited time. An overrun is a failed attempt that took longer than
+that time.
 
-Such an attempt delays competing writers for nothing. This happens, for example, if the application
-blocks itself by writing a reserved key outside the transaction.
+An overrun delays other writers for nothing. It happens, for example, if the application blocks
+itself by writing a reserved key outside the transaction.
 """
 
 
@@ -108,11 +114,10 @@ class Retries:
         return await self._reservation.acquire(self._hold_seconds, self.budget.last_start)
 
     def _can_reuse_reservation(self, parts: Mapping[int, TransactionPart]) -> bool:
-        """Return whether the next retry of this transaction can reuse its current key reservation,
-        which makes competing transactions wait. If not, the caller must make a new reservation.
+        """Return whether the next retry of this transaction can reuse its current reservation. A
+        reservation is a temporary claim on keys that makes competing transactions wait.
 
-        `parts` has the reads and writes of the attempt that just failed. The reservation is always
-        reused if it covers exactly those keys.
+        `parts` has the reads and writes of the attempt that just failed.
         """
         if self._reservation is None:
             return False
@@ -125,8 +130,8 @@ class Retries:
         return self._mismatches <= MISMATCHES_MAX and self._reservation.protects_reads_of(parts)
 
     def close(self) -> None:
-        """Release any keys that were reserved for this transaction's retries, so that competing
-        transactions can use those keys again.
+        """Release this transaction's reservation, if it has one. A reservation is a temporary claim
+        on keys that makes competing transactions wait.
         """
         if self._reservation is not None:
             self._reservation.release()

@@ -37,8 +37,8 @@ async def new_identity(
         primary: The Raft group that will record the transaction's outcome.
         deadline: The event loop time at which the attempt expires and can no longer commit. The
             expiry is limited to `LIFETIME_SECONDS_MAX` from now.
-        ticket: If the transaction has reserved its keys, the id of that reservation. It becomes a
-            prefix of the transaction id, so that nodes let the transaction use those keys.
+        ticket: The prefix of the new id; may be empty. If the client has reserved keys for this
+            attempt, nodes recognize the attempt by this prefix and let it use those keys.
     """
     loop = asyncio.get_running_loop()
     log_time = await caller.log_time(primary, max(0.0, deadline - loop.time()))

@@ -97,11 +97,12 @@ class ThreePhaseCoordinator:
         self.phase = Phase.COMMITTED
 
     def last_message(self) -> Submission | None:
-        """Return the command that ends this three-phase commit, either a commit or an abort. Return
-        None if the client cannot safely choose between the two.
+        """Return the final message of this three-phase commit, or None if the message cannot be
+        chosen safely.
 
-        The command is a commit if all groups confirmed the pre-commit phase. It is an abort if that
-        phase never started. In all other cases, the result is None.
+        The message is a commit request if every participating Raft group has confirmed the
+        pre-commit phase. It is an abort request if the pre-commit phase never started. Otherwise
+        the result is None.
         """
         if self.phase in (Phase.PRE_COMMIT, Phase.DROPPED):
             return None

@@ -76,7 +76,7 @@ T = TypeVar("T")
 ATTEMPTS_MAX = 100
 READ_FAILURES_MAX = 3
 """The number of consecutive failed attempts after which a read-only transaction locks its keys
-before reading them. It skips these locks while it has a key reservation (see `reservation`).
+before reading them, unless it is already making writers wait through a `Reservation`.
 """
 PAGE_ITEMS = 1000
 
@@ -375,9 +375,7 @@ class Transaction:
         """Commit the transaction's writes. For a read-only transaction, verify instead that the
         reads are consistent.
 
-        If another transaction has locked a key, wait and retry, and raise `Locked` if time runs
-        out. If `run_transaction` can rerun this transaction, and the transaction has both reads and
-        writes, raise `Locked` without waiting.
+        Raise `Locked` if another transaction has locked a key and waiting does not help.
         """
         loop, budget = asyncio.get_running_loop(), retries.budget
         parts = self._parts.by_group(await self._caller.table("transaction", self._timeout))
@@ -395,7 +393,9 @@ class Transaction:
                 return await self._validate(parts, budget.deadline)
             except (Conflict, Locked, TransactionAborted) as error:
                 budget.record_failure(loop.time() - started_at)
-                # The holder of the lock is probably about to change what was read.
+                # The holder of the lock is probably about to change the keys that were read. In
+                # that case, retrying only the commit is futile, so let `run_transaction` rerun the
+                # whole transaction.
                 must_read_again = self._is_repeated and self._parts.writes and self._parts.has_reads
                 if (
                     not isinstance(error, Locked)
@@ -513,10 +513,10 @@ class TransactionMethods(KeyValue):
     ) -> T:
         """Run a function in a transaction, and retry it after conflicts.
 
-        The first retries follow a random delay. Later ones queue for their keys, so that every
-        client makes progress on a contended key. An exception from `function` discards the writes
-        and is propagated. When the attempts or the time run out, the last `Conflict`, `Locked` or
-        `TransactionAborted` is raised.
+        The first retries follow a random delay. After that, transactions that compete for the same
+        keys take turns, so that every client makes progress. An exception from `function` discards
+        the writes and is propagated. When the attempts or the time run out, the last `Conflict`,
+        `Locked` or `TransactionAborted` is raised.
 
         Args:
             function: A coroutine function (a plain function for `Client`) that receives the
@@ -531,7 +531,7 @@ class TransactionMethods(KeyValue):
         Raises:
             Conflict: Data that the last attempt read has changed.
             Locked: Other transactions held locks during the last attempt.
-            TransactionAborted: The last attempt expired before it was decided.
+            TransactionAborted: The last attempt expired before it could commit.
             UnknownOutcome: The transaction may be committed. It is not retried.
 
         Example::

@@ -67,12 +67,16 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
 
     @property
     def stale_for(self) -> float:
-        """The seconds since this view last received a message from a node that updates it."""
+        """The seconds since this view (a local copy of a key range) last received a message from
+        the cluster. A large value means that the copy may be out of date.
+        """
         return self._view.stale_for
 
     @property
     def reloads(self) -> int:
-        """The number of times that compaction has forced this view to read its whole range."""
+        """The number of times that this view (a local copy of a key range) had to read all its keys
+        again, because the cluster had compacted changes that the view had not received yet.
+        """
         return self._view.reloads
 
     async def wait_for(
@@ -95,8 +99,8 @@ class TypedView(Mapping[bytes, TypedItem[T]]):
         await self._view.wait_for(revision, timeout=timeout)
 
     def changes(self) -> AsyncIterator[int]:
-        """Yield the view's current revision number immediately, and then the new revision number
-        after each change to the view.
+        """Yield the revision of this view (a local copy of a key range), first immediately and then
+        whenever the view has changed.
 
         Example::
 

@@ -66,7 +66,10 @@ class TypedWatch(Generic[T]):
         return None if event is None else TypedEvent(event, self._codec)
 
     async def present(self) -> AsyncIterator[TypedEvent[T]]:
-        """Iterate over the keys that exist when the watch starts, as `"put"` events in key order.
+        """Iterate over the initial contents of the watched range.
+
+        Yield one `"put"` event for each key that existed when the watch started, in key order, and
+        then stop.
 
         Example::
 

@@ -14,7 +14,9 @@ from kvorum._types import NodeStatus
 from kvorum.testing._clients import probe_client
 
 WAIT_SECONDS = 60.0
-"""The limit of every wait. It is long because test machines are often overloaded."""
+"""The timeout for a test node to start or stop, and for a test cluster to elect its leaders. It is
+long because test machines are often overloaded.
+"""
 POLL_SECONDS = 0.02
 STATUS_SECONDS = 1.0
 LOG_LINES_SHOWN = 50

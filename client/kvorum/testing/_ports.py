@@ -7,7 +7,9 @@ from contextlib import ExitStack, suppress
 
 HOST = "127.0.0.1"
 PORTS = range(20_000, 32_000)
-"""Ports below the ephemeral range, so that no outgoing connection takes a stopped node's port."""
+"""The ports on which test nodes may listen. They are below the ephemeral port range, so that an
+outgoing connection cannot take the port of a stopped node.
+"""
 
 # Concurrent test processes start at different ports.
 _offsets = itertools.count(os.getpid() * 61)

@@ -38,7 +38,9 @@ class DnsName:
     kind: Literal["dns", "srv"]
     name: str
     port: int = 0
-    """The port of all nodes, or 0 for SRV names."""
+    """The port to use with every address that this DNS name resolves to. It is 0 for an SRV name,
+    because SRV records include their own ports.
+    """
     server: str = ""
 
     def __str__(self) -> str:
@@ -47,7 +49,7 @@ class DnsName:
 
 
 Endpoint: TypeAlias = str | DnsName
-"""An address, host:port, or a name to look up."""
+"""Either a node's address as a ``host:port`` string, or a `DnsName` that resolves to nodes."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ HOSTS_FILE_TTL = 5.0
 UNLIMITED = float("inf")
 
 Hosts = tuple[tuple[str, ...], float]
-"""Addresses and their TTL in seconds."""
+"""The result of a DNS lookup of one host: its addresses, and one TTL in seconds for all of them."""
 
 
 async def look_up(name: DnsName) -> Answer:

@@ -25,7 +25,9 @@ HTTP/2 (``h2``) precedes HTTP/1.1 because a proxy may offer both, and gRPC works
 """
 
 ANY_NODE = "*" + NODE_SUFFIX
-"""A server name that accepts the certificate of any node."""
+"""A special value for the expected server name of a TLS connection. With this value, the client
+skips the host name check and accepts the certificate of any node of the cluster.
+"""
 
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "UNKNOWN_PROTOCOL")
 """The OpenSSL errors which mean that the peer did not respond with TLS."""
@@ -49,7 +51,7 @@ WRONG_CERTIFICATES = {
     62: WRONG_HOST,
     64: WRONG_HOST,
 }
-"""Messages by OpenSSL verification error code."""
+"""Maps OpenSSL's certificate verification error codes to error messages for users."""
 
 
 class TlsError(ValueError):

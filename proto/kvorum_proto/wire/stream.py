@@ -132,7 +132,7 @@ class Stream(asyncio.Protocol):
         self._is_over = False
         """Whether this side has sent its end marker."""
         self._is_discarding = False
-        """Whether incoming data is discarded."""
+        """Whether incoming frames are dropped because the stream is closing or has failed."""
         self._discard_bytes = 0
         """The remaining bytes of the payload that is being discarded."""
         self.lost: asyncio.Future[None] = loop.create_future()
@@ -154,9 +154,11 @@ class Stream(asyncio.Protocol):
     # --- Reading and writing ---
 
     async def read(self) -> bytes | None:
-        """Return the next frame, or None after a clean end.
+        """Return the next frame, or None if the peer has ended the stream normally. Raise
+        StreamBroken if the stream has failed.
 
-        Raise StreamBroken on failure, or the exception of the ``deliver_to`` callback.
+        If a frame handler was registered with ``deliver_to`` and has raised an exception, re-raise
+        that exception.
         """
         while not self._frames:
             if self._failure is not None:

@@ -14,8 +14,8 @@ must wait for it.
 """
 
 RESERVATION_MS_MAX = 10_000
-"""The longest time for which a transaction's reservation of keys may block other requests, in
-milliseconds.
+"""The maximum duration of a reservation, in milliseconds. A reservation is a temporary claim on
+keys that makes other requests wait, so that a transaction that keeps conflicting can commit.
 """
 
 TICKET_BYTES = 8

@@ -34,11 +34,11 @@ REVOCATION_FIRST_LEVEL = 5
 KEY_ROTATION_LEVEL = 5
 """The first feature level at which the key that signs tokens can be rotated."""
 MONOTONIC_VERSIONS_LEVEL = 5
-"""The first feature level (the cluster's data format version) at which a user's password version
-always increases.
+"""The feature level (the cluster's data format version) from which a password change always
+increases the user's password version.
 
-The password version is a number that identifies the user's current password in login tokens. At
-lower levels, a cluster restored from a backup could reuse an earlier number.
+Login tokens contain the password version to identify the password for which they were issued. At
+lower levels, a cluster restored from a backup could reuse an earlier version.
 """
 
 CAPABILITIES = ("members", "backup", "users", "status")

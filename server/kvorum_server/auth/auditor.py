@@ -40,16 +40,19 @@ class AuditRecord:
 
     connection: int
     user: int
-    """The user number, or 0 if the request was not authenticated."""
+    """The numeric id of the user who sent the request, or 0 if no user is recorded."""
     what: str
     about: dict[str, object] = field(default_factory=dict)
     outcome: str = "done"
-    """"done", "refused", or "unknown" if the command may still be applied."""
+    """The outcome of the request: "done", "refused" or "unknown". The value "unknown" means that
+    the command may still be applied.
+    """
     reason: str = ""
     origin: str = ""
     """The address of the original client, if a node forwarded the request; otherwise empty.
 
-    It is copied from the request. With TLS, the audit log uses it only if the sender is a node.
+    A client could forge this value. A node with TLS therefore logs it only if the sender has a node
+    certificate. A node without TLS cannot check the sender, and logs both addresses.
     """
 
 

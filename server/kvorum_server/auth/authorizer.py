@@ -71,7 +71,11 @@ class Authorizer:
         return True
 
     def user_to_log(self, submission: Submission) -> int:
-        """Return the numeric user id to store with a command in the Raft log; 0 means no user."""
+        """Return the user id to store with the command `submission` in the Raft log.
+
+        This is normally the id of the user who sent the command. It is 0 (no user) for a lease
+        revocation by a user who may revoke any lease.
+        """
         # Only its owner can revoke a lease. A user that can write all keys may revoke any lease, so
         # the command is logged without a user.
         if submission.HasField("lease_revoke") and self._permissions.may_write(*EVERYTHING):
@@ -79,11 +83,11 @@ class Authorizer:
         return self._number
 
     def set_limits(self, submission: Submission) -> bool:
-        """Write the user's session or lease quota into a command that may create a session or
-        lease, so that the quota is enforced when the command is applied. Remove any quota that the
-        client supplied.
+        """Add the user's quota to a command that may create a session or a lease, so that the quota
+        is enforced when the command is applied. The quota is the maximum number of sessions or
+        leases.
 
-        Return whether the command was changed.
+        Remove any quota that the client supplied. Return whether the command was changed.
         """
         config, is_administrator = self._config, self._permissions.is_administrator
         had_limits = submission.HasField("limits")
@@ -102,10 +106,10 @@ class Authorizer:
         """Remove the placeholder session id from a read-only user's command. Return whether an id
         was removed.
 
-        Clients open a session so that the cluster can deduplicate retried commands. A read-only
-        user's commands are safe to repeat, so that user gets a placeholder id instead of a real
-        session.
+        A read-only user gets a placeholder id instead of a real session. A command with that id
+        would fail, because no such session exists.
         """
+        # Sessions deduplicate retried commands, but a read-only user's commands are safe to repeat.
         # If the user has gained write permission in the meantime, keep the placeholder. The command
         # then fails with an expired session, and the client opens a real session.
         if submission.session != UNSTORED_SESSION or self._permissions.needs_session:
@@ -114,11 +118,11 @@ class Authorizer:
         return True
 
     def unstored_session(self, submission: Submission) -> bytes | None:
-        """If `submission` is a read-only user's request to open a session, return an encoded reply
-        with a placeholder session id. Otherwise return None.
+        """Answer a read-only user's request to open a session, without creating a session. Return
+        the encoded reply, which has a placeholder session id. Return None for any other request.
 
-        Sessions only deduplicate retried writes, so a read-only user does not need a stored
-        session.
+        A read-only user does not need a real session, because sessions only deduplicate retried
+        writes.
         """
         if self._permissions.needs_session or not submission.HasField("session_open"):
             return None

@@ -11,7 +11,9 @@ from kvorum_server.auth.subjects import FIRST_KEY, TO_THE_END, subject_of
 Capability = Literal["members", "backup", "users", "status"]
 
 IMPLY_STATUS = frozenset({"members", "backup"})
-"""Capabilities that imply ``status``, which is needed to change members or list partitions."""
+"""The capabilities that automatically include the capability ``status``. Changing members and
+taking a backup both require reading the cluster's status.
+"""
 
 
 @dataclass(frozen=True, slots=True)

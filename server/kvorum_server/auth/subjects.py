@@ -1,9 +1,13 @@
-"""Maps a key or range to the key or range on which permissions are checked.
+"""Determine which keys a user needs permission on in order to access a key or range.
 
-Ordinary keys map to themselves. A key of a *recipe* (a lock, queue or similar) has the form
-``00 kind 00 {name} 00 ...`` and maps to the recipe's name, so write permission on ``team-a/``
-covers the lock ``team-a/nightly``. Any other key that starts with a zero byte requires permission
-on all keys.
+An ordinary key requires permission on the key itself.
+
+A key of a *recipe* (a lock, queue or similar) requires permission on the recipe's name. For
+example, write permission on the prefix ``team-a/`` covers the lock ``team-a/nightly``. Such a key
+has the form ``NUL kind NUL name NUL ...``, where NUL is a zero byte. Clients normally enclose the
+name in braces, which are not part of the name.
+
+Any other key that starts with a zero byte requires permission on all keys.
 """
 
 from typing import Final

@@ -1,4 +1,6 @@
-"""How users share the limits of a node or partition: connections, sessions, leases and watches."""
+"""Per-user limits on connections, sessions, leases and watches, and extra capacity for
+administrators.
+"""
 
 from typing import Final, Literal
 
@@ -14,12 +16,17 @@ ADMIN_RESERVE: Final = 64
 The limits on sessions and on watches each have a reserve of the same size.
 """
 ADMIN_SHARE: Final = 16
-"""An administrator who already has this many connections cannot use the extra connections that are
-reserved for administrators. The same rule applies to sessions and to watches.
+"""The number of connections that one administrator may reach by using a full node's extra capacity
+for administrators.
+
+This keeps one administrator from taking all of that capacity. The same limit applies to sessions
+and to watches.
 """
 
 UNPRIVILEGED_CONNECTIONS_MAX: Final = 16
-"""The maximum number of client streams on one node for a user without any permission."""
+"""The maximum number of connections to one node for a user who is authenticated but has not been
+granted any permissions.
+"""
 
 
 UNSTORED_SESSION: Final = 1

@@ -4,19 +4,21 @@ A request is in flight from its arrival until its reply. The number and total si
 are limited, and connections share the limit:
 
 - Below half of the limit every request is admitted, so a single client can run at full speed.
-- Above half, a connection may not exceed its share. The share is the limit divided by the number of
-  active connections plus one, so flooding clients cannot lock out a new client.
+- Above half, a connection may not exceed its share. The share is ``limit / (n + 1)``, where n is
+  the number of connections with requests in flight. The spare share leaves capacity for a new
+  client.
 
-A rejected request gets a retry delay: roughly the time needed to serve the requests in flight and
-those rejected earlier. A larger backlog therefore spreads retries over a longer time. The backlog
-shrinks with each reply and is reset when the node is idle.
+The *backlog* consists of the requests in flight and those rejected earlier. A rejected request gets
+a retry delay: roughly the time needed to serve the backlog. A larger backlog therefore spreads
+retries over a longer time. The backlog shrinks with each reply and is reset when the node is idle.
 
 Urgent requests (lease renewals) are admitted up to twice the limit, so that a flood does not make
 other clients lose their locks.
 
-The sizes of single requests are not tracked. If a connection has 10 requests in flight and one is
-answered, its byte count drops by a tenth. The count returns to zero with the last reply, so
-rounding errors do not accumulate.
+The total size is an estimate. Each connection has a byte count, which grows by the size of each new
+request and shrinks by the average size with each reply. For example, if one of 10 requests is
+answered, the count drops by a tenth. It returns to zero with the last reply, so errors do not
+accumulate.
 
 This module has no I/O and no clock. Shares are per connection, not per user. Cheap and expensive
 requests count the same; ``replica/reads.py`` and ``replica/batching.py`` limit how much work a node

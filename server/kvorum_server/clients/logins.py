@@ -159,10 +159,10 @@ class Logins:
         return self._access.issue(identity, TOKEN_SECONDS)
 
     async def caller(self, name: str, password: str, caller: RemoteCaller) -> RemoteCaller:
-        """Log a client in with a user name and password. Raise LoginRejected if the login fails.
+        """Log in the client `caller` with the user name `name` and `password`. Return a copy of
+        `caller` that has a new login token.
 
-        The parameter `caller` describes the client. Return a copy of that object with its ``token``
-        field set to a new login token. If auth is disabled, return the object unchanged.
+        Raise LoginRejected if the login fails. If auth is disabled, return `caller` unchanged.
         """
         if not self._access.is_enforced:
             return caller
@@ -262,10 +262,9 @@ class Logins:
     ) -> bool:
         """Return whether `password` is correct for `user`. Raise LoginRejected if the client
         address `host` has had too many failed logins.
-
-        `previous` is the task of the preceding password check from that address, or None. This
-        method waits for that task first. `attempt` is the key under which the result is cached.
         """
+        # Wait for the preceding password check from the same address. If that password was wrong,
+        # the address may have reached its limit of failed logins.
         if previous is not None:
             await asyncio.wait([previous])
         self._check_delay(host)
