@@ -107,7 +107,9 @@ LISTS = frozenset({"initial_cluster", "join", "http_hosts", "tls_user_san", "aud
 """The options that hold comma-separated items, which a TOML file may also give as an array."""
 _ZONE = re.compile(r"([A-Za-z0-9_-]{1,63}\.){0,16}[A-Za-z0-9_-]{1,63}\.?")
 _ZONE_LENGTH_MAX = 150
-"""Short enough for the names inside the zone to fit the DNS length limit."""
+"""The maximum length of the ``dns_zone`` option, in characters. It leaves space for subdomains
+within the DNS limit of 253 characters per name.
+"""
 
 
 def _check_zone(text: str) -> None:

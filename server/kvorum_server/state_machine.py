@@ -84,18 +84,19 @@ class DeferredRequest:
     """
 
     name: bytes
-    """The key by which the leader detects duplicates: it does not send a request while another one
-    with the same name is in flight.
+    """A key that identifies this request, used to avoid sending duplicates. Only one request with a
+    given key is in flight at a time.
     """
     group: GroupId
     command: Submission
     conclude: Callable[[Result], Submission | None]
-    """A callback that receives the other Raft group's response to this request. It returns a
-    command for the requesting leader to append to its own log, or None to retry the request later.
+    """A callback that handles the response to ``command``. It returns a follow-up command for the
+    sender to append to its own Raft log, or None to send ``command`` again later.
     """
     is_urgent: bool = True
-    """Whether a client is waiting for the outcome of this request. If not, the leader may delay
-    logging that outcome, to batch it with other commands.
+    """Whether the follow-up command that ``conclude`` returns should be appended to the Raft log
+    immediately, because a client is waiting. If False, that command may be delayed and batched with
+    other commands.
     """
 
 
@@ -145,11 +146,10 @@ class StateMachine(Protocol):
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
         """Return the list indexes of the commands in `submissions` that must not run yet, because
-        earlier requests are queued for the same keys. The leader makes them fail with LOCKED, so
-        that their clients retry. Below feature level 5, only Prepare commands fail in this way.
+        earlier requests are waiting for the same keys.
 
-        The queue of requests is not replicated. Never call this method while applying a log entry,
-        or the replicas would diverge.
+        The waiting requests are not part of the replicated state. Never call this method while
+        applying a log entry, or the replicas would diverge.
         """
         ...
 

@@ -224,10 +224,10 @@ def catalog_of(engine: Engine, old: Bootstrap, replica: RecoveredReplica) -> Cat
 def _partitions(
     engine: Engine, old: Bootstrap, held: Mapping[GroupId, RecoveredReplica]
 ) -> dict[GroupId, KvMachine]:
-    """Return the up-to-date state machine of each data partition on this node, by group id.
+    """Return the state machine of each data partition on this node, by group id. Each one is loaded
+    from `engine`, and then updated in memory with its unapplied log entries.
 
-    `held` has this node's replicas. The state of each is loaded from `engine`, and its unapplied
-    log entries are then applied in memory.
+    `held` maps group ids to the replicas that are stored on this node.
     """
     machines = {}
     config = with_cluster_settings(Config(), old)
@@ -253,14 +253,14 @@ def _open_transactions(machine: KvMachine) -> Sequence[TransactionInfo]:
 def _time_after_pending_deadlines(
     group: GroupId, transactions: Mapping[GroupId, Sequence[TransactionInfo]]
 ) -> int:
-    """Return a time just after the latest deadline of the pending transactions that the partition
-    `group` was coordinating. Return 0 if there are none. The time is in milliseconds on the
-    cluster's clock.
+    """Return the time at which to start the clock of the empty partition that replaces the lost
+    partition `group` in disaster recovery.
 
-    Disaster recovery replaces a partition whose data was lost with an empty one, and sets the new
-    partition's clock to this time. The new partition then treats these transactions as expired, and
-    aborts them when other partitions query their outcome.
+    The time, in milliseconds, is just after the deadlines of all pending transactions that the lost
+    partition was coordinating. It is 0 if there are no such transactions.
     """
+    # With this time, the new partition treats these transactions as expired. It aborts them when
+    # other partitions query their outcome.
     return max(
         (
             one.transaction.not_after + 1
@@ -443,10 +443,12 @@ def _sole_voter(replica: RecoveredReplica, identity: NodeId, *, version: int) ->
     The entry has a higher term than any that the replica has seen, and goes at the end of its log.
     Committing it also commits all earlier entries, which may hold acknowledged writes.
 
-    `version` becomes the version of the new configuration. The caller must pass the index of the
-    entry that removes the lost nodes in the log of the cluster's metadata group.
+    `version` is the version number of the new configuration.
     """
     end, before = _end_of(replica), newest_configuration(replica)
+    # Configuration versions are indexes in the log of the cluster's metadata group. `version` must
+    # be the index of the entry that removes the lost nodes.
+    #
     # A leader ignores a desired member list that is older than `version`, so it cannot add the lost
     # nodes back. `version` may be lower than `before.version`, because this node's metadata may be
     # behind the metadata that the group's last leader used.

@@ -2,9 +2,11 @@
 
 Each node restores independently, without a network, from the same file and options. Everything that
 the nodes must agree on is therefore derived from these inputs. The cluster id and node identities
-are hashes of the file's checksum, the initial cluster, the options and a *token*, a string that
-names this restore. A second restore uses a different token, so the two clusters reject each other.
-So do nodes that were given different options by mistake.
+are hashes of the file's checksum, the initial cluster, the options and ``--token``.
+
+``--token`` is a unique name that the operator must choose for each restore. Nodes that were
+restored with different tokens get different cluster ids, and therefore reject each other. Nodes
+also reject each other if they were restored with different options by mistake.
 """
 
 import argparse
@@ -75,18 +77,18 @@ class Restore:
     token: str
     replicas: int
     partitions: int | None = None
-    """None keeps the number of partitions in the backup."""
+    """The number of partitions of the restored cluster, or None for as many as in the backup."""
     revision_bump: int = REVISION_BUMP_DEFAULT
     revision_min: int = 0
     write_quorum: int = 0
     with_users: bool = True
 
     def derive(self, purpose: str, checksum: bytes, size_bytes: int) -> bytes:
-        """Derive an identifier of `size_bytes` bytes by hashing the restore options and the
-        backup's `checksum`. `purpose` is a label that keeps different identifiers distinct.
+        """Return a hash of `size_bytes` bytes for use as the id of the restored cluster or of one
+        of its nodes. `purpose` names the id to derive, for example "node n1".
 
-        All nodes that restore the same backup with the same options derive the same identifier. To
-        get different identifiers for another restore, the operator passes a different ``--token``.
+        The hash covers the backup's `checksum` and the restore options. All nodes that restore the
+        same backup with the same options therefore derive the same ids.
         """
         digest = hashlib.blake2b(digest_size=size_bytes, person=b"kvorum restore")
         numbers = f"{self.replicas} {self.revision_bump} {self.partitions or 0} {self.write_quorum}"

@@ -397,10 +397,10 @@ class RowCheck:
             self._match(escape(key), revision, version, number)
 
     def _match(self, escaped: bytes, revision: int, version: bytes, number: int) -> None:
-        """Check that a stored watch event refers to a stored version of the key that it reports.
-        Raise InvalidRow if that key has no current or past version at the event's revision.
+        """Check a stored watch event against the stored versions of the event's key. Raise
+        InvalidRow if the key has no current or past version at the event's `revision`.
 
-        `escaped` is the event's key in its storage encoding.
+        `escaped` is the key in its storage encoding.
         """
         if number:
             current = self._engine.get(self._current_prefix + escaped)
@@ -559,7 +559,9 @@ def _events(row: bytes) -> Iterator[tuple[int, tuple[int, bytes, bytes]]]:
     """Yield the watch events that are packed into the stored value `row`. Raise InvalidRow if an
     event is truncated.
 
-    Each item is ``(offset in row, (previous revision, key, encoded version))``.
+    Each item is ``(offset in row, (previous, key, record))``. ``previous`` is the revision of the
+    key's previous value, or 0 if there was none. ``record`` is the key's new metadata and value, as
+    bytes.
     """
     offset = EVENT_ROW.size
     while offset < len(row):

@@ -58,7 +58,10 @@ class LocalNode:
     initial_cluster_hash: bytes
     bootstrap: Bootstrap | None
     choices: Mapping[str, str] = field(default_factory=dict)
-    """The cluster-wide options by name; before bootstrap, those configured on this node."""
+    """The cluster's values of the options ``consensus`` and ``write_quorum``, for example
+    ``{"consensus": "raft", "write_quorum": "2"}``. If this node belongs to no cluster yet, the
+    values come from its own configuration.
+    """
     process: int = 0
     """A random number that identifies this process, chosen at every start."""
     log_end: tuple[int, int] = (0, 0)
@@ -343,10 +346,8 @@ def _check_initial_cluster(own: LocalNode, bootstrap: Bootstrap, other: PeerHell
 
 
 def is_member(own: LocalNode, identity: int, name: str = "") -> bool:
-    """Return whether the cluster has a member with the given node id (`identity`). If `name` is not
-    empty, the member must also have that name.
-
-    `own` describes this node and supplies the member list.
+    """Return whether the local node `own` knows of a cluster member whose node id is `identity`. If
+    `name` is not empty, the member must also have that name.
     """
     if own.bootstrap is None:
         return False

@@ -10,12 +10,12 @@ exception lets a node that has moved reconnect before DNS is updated.
 
 If this node dials an address and reaches a different node than expected, it reacts as follows:
 
-- If the address is a host name, a DNS record may be stale. This node logs a warning and retries,
-  unless the other node advertises that same address. In that case, the next two rules apply.
-- If the address is an IP address and the other node is a member, this node records that the member
-  has moved there.
-- If the address is an IP address and the other node is not a member, this node rejects the
-  handshake. If this node belongs to no cluster yet, it also shuts down.
+- If the address is a host name that the other node does not advertise, a DNS record may be stale.
+  This node logs a warning and retries.
+- Otherwise, if the other node is a member, this node records that the member has moved to that
+  address.
+- Otherwise, this node rejects the handshake. If this node belongs to no cluster yet, it also shuts
+  down.
 
 ``peer_connections.py`` drives this module with asyncio; the simulator uses virtual time.
 """
@@ -86,9 +86,11 @@ class LocalPeer(Protocol):
         ...
 
     def contacts(self, connected: int) -> Sequence[Contact]:
-        """Return the peers that this node should connect to. `connected` is the number of peers
-        connected now. While this node cannot reach a majority of the members, the addresses in its
-        server options are included too.
+        """Return the peers that this node should connect to. These are normally the cluster's
+        members.
+
+        `connected` is the number of peers connected now. If they are too few for a majority, the
+        result also includes addresses from ``--initial-cluster`` and ``--join``.
         """
         ...
 
@@ -251,7 +253,9 @@ class PeerStreams:
         self.hellos: dict[NodeId, PeerHello] = {}
         """The latest handshake message of each node that has connected to this process."""
         self.reached: dict[NodeId, tuple[int, int]] = {}
-        """The highest durable log position that each node has reported to this process."""
+        """For each peer, the highest (segment, offset) that the peer has reported as durable in its
+        write-ahead log. Used to detect a peer that restarts from an old copy of its data.
+        """
         self._rejected_by: set[str] = set()
         self._warned: dict[tuple[str, str], str] = {}
         self._is_closing = False
@@ -549,17 +553,14 @@ class PeerStreams:
             self._record_move(hello.address, hello)
 
     def _is_address_known(self, hello: PeerHello) -> bool:
-        """Return whether this node's list of peer addresses already contains the address in the
-        handshake message `hello`.
-
-        If the list assigns that address to a different node, return True only if that node is
-        connected and still advertises the address.
+        """Return whether this node already has an up-to-date entry for ``hello.address`` in its
+        list of peer addresses. `hello` is a peer's handshake message.
         """
         dialled = self._contacts.get(hello.address)
         if dialled is None or dialled.identity in (0, hello.identity):
             return dialled is not None
-        # The address is listed for another node. That entry is still valid if the other node is
-        # connected and advertises this address.
+        # The address is listed for a node other than the sender of `hello`. That entry is up to
+        # date only if the listed node is connected and still advertises this address.
         other = self.hellos.get(dialled.identity)
         return (
             dialled.identity in self._streams
@@ -569,9 +570,7 @@ class PeerStreams:
 
     def _record_move(self, address: str, hello: PeerHello) -> None:
         """Record that the member that sent the handshake `hello` has moved to `address`, and start
-        connecting to it there.
-
-        The address was previously unknown or belonged to another node.
+        connecting to the new address.
         """
         self._moved = {
             identity: contact

@@ -1,9 +1,12 @@
-"""The bootstrap record of a cluster. It is created once, and every initial node keeps it.
+"""The bootstrap record, which holds a cluster's id, its settings and its initial members.
 
 The first node in ``initial_cluster`` creates the record after all initial nodes have connected and
 reported an empty data directory. Each of them stores it before doing anything else and never
-replaces it. A node that lost its disk returns with a new identity. Its peers already have a
-bootstrap record and reject it, so it cannot vote as the old node.
+replaces it.
+
+The record lists the name and node id of each initial member. A node that lost its disk restarts
+with a new node id, which does not match the record. Its peers therefore reject it, so it cannot
+vote as the old node.
 """
 
 import dataclasses

@@ -62,15 +62,14 @@ _LEVEL_KEY = b"level"
 
 STAMP_MS = 300_000
 """The interval, in milliseconds, at which an idle cluster appends a no-op log entry to persist the
-current time. This is done only while auth is enabled, because login tokens expire by that time.
+current time. This is done only while auth is enabled, because the expiry of login tokens depends on
+the persisted time.
 """
 
 BOOTSTRAP_FIRST_LEVEL = 5
-"""The lowest feature level (version of the data formats) that a new cluster adopts directly when it
-is created.
-
-Older releases ignore the level that is requested at creation. A requested level below this one is
-therefore set afterwards, through a log entry.
+"""The lowest feature level (version of the data formats) that can be set as part of creating a
+cluster. If a lower level is requested, the cluster is created first, and a log entry then sets the
+level.
 """
 
 BACKUP_TIMES_LEVEL = 5
@@ -647,8 +646,9 @@ def _first_level(bootstrap: Bootstrap) -> int:
     """
     if bootstrap.level >= BOOTSTRAP_FIRST_LEVEL:
         return bootstrap.level
-    # An older release may build the same rows from this record, and it ignores `level`. The nodes
-    # raise the level through the log instead (see `multigroup/membership.py`).
+    # At a lower level, some nodes may run an older release, which ignores `bootstrap.level`. All
+    # nodes must build the same rows from this record, so they raise the level through the log
+    # instead (see `multigroup/membership.py`).
     return USERS_FIRST_LEVEL if bootstrap.HasField("users") else INITIAL_LEVEL
 
 

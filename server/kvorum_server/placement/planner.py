@@ -27,14 +27,15 @@ def ring_nodes(
     roster: Roster, *, replicas: int, able: Collection[NodeId], lost: Collection[NodeId]
 ) -> tuple[RingNode, ...]:
     """Return the nodes to put on the consistent hashing ring, which assigns partitions to nodes.
-    Their order is deterministic, and they do not include learners.
+    The order is deterministic. Non-voting members (learners) are never included.
 
-    `able` are the nodes that are connected and have free disk space. A node outside `able` is
-    included only if it already has replicas, and is marked to accept no new ones.
+    `able` are the nodes that are connected and have free disk space. Any other node is included
+    only if it is already a voter of a partition, and is marked to accept no new replicas.
 
-    A node is left out if an operator is removing or emptying it, or if it is in `lost` (absent for
-    too long). If fewer than `replicas` nodes would then remain, such nodes stay and keep their
-    replicas.
+    A node is *departing* if an operator is removing or draining it, or if it is in `lost` (absent
+    for too long). Departing nodes are left out, unless the ring would then have fewer than
+    `replicas` nodes. In that case, all departing nodes that are voters of a partition stay on the
+    ring.
     """
     holders = {identity for group in _partitions(roster) for identity in _voters(group)}
     staying: list[RingNode] = []

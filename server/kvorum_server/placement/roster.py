@@ -27,7 +27,7 @@ from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 INITIAL_LEVEL = 1
-"""The lowest feature level, which every release supports."""
+"""The lowest feature level (version of the cluster's data formats). Every release supports it."""
 
 EXPECTED_FIRST_LEVEL = 2
 """The lowest feature level (version of the data formats) at which the replacement of a member can
@@ -230,14 +230,11 @@ class Roster:
         old: MemberInfo | None,
         version: int,
     ) -> None:
-        """Assign a replica of one Raft group to the node `identity`, which is joining the cluster.
+        """Add the joining node `identity` to `placement`, the list of nodes that should hold one
+        Raft group's replicas. Set ``placement.version`` to `version`.
 
-        Args:
-            placement: The list of nodes that should hold the group's replicas. Modified in place.
-            expected: The operator's request to add the node, as a voter or as a learner.
-            old: The member that the node replaces, or None. A replacement gets a replica only if
-                `old` has one in this group, and votes only if `old` does.
-            version: The new value of ``placement.version``, if the node is added.
+        `expected` specifies whether the node joins as a voter or as a learner. `old` is the member
+        that the node replaces, or None. Do nothing if `old` is given but is not in `placement`.
         """
         seats = {seat.identity: seat for seat in placement.seats}
         voter = not expected.learner
@@ -245,6 +242,7 @@ class Roster:
         if old is not None:
             if old.identity not in seats:
                 return
+            # A replacement takes over the old member's role, regardless of `expected`.
             voter = seats[old.identity].voter
             replaces = old.identity
         elif placement.group == CATALOG_GROUP:
@@ -344,11 +342,11 @@ class Roster:
             )
 
     def _take_seats(self, member: MemberInfo, version: int, *, immediately: bool = True) -> None:
-        """Start removing `member` from the cluster, and mark it as leaving.
+        """Mark `member` as leaving, which starts its removal from the cluster. ``_finish_removal``
+        performs the remaining steps.
 
-        If `immediately` is true, unassign its replicas of data partitions now. Otherwise the member
-        keeps them until they are moved to other nodes. In both cases, its replica of the cluster's
-        metadata is unassigned last.
+        If `immediately` is true, also unassign the member's replicas of data partitions. Otherwise
+        the member keeps these replicas until they are moved to other nodes.
         """
         member.leaving_since = version
         for expected in self.expected.values():
@@ -420,9 +418,12 @@ class Roster:
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
-        """Continue removing `member` from the cluster. First wait until it holds no data partition.
-        Then unassign its replica of the metadata group (the catalog). Once that replica is removed,
-        delete the member.
+        """Perform the next step of removing `member` from the cluster, or do nothing if that step
+        is not possible yet. Each call performs at most one of these steps:
+
+        1. Once all data partitions have removed the member, unassign its replica of the metadata
+           group.
+        2. Once the metadata group has removed the member too, delete it from the member list.
         """
         groups = [group for group in self.placements if group != CATALOG_GROUP]
         if not all(self._is_free_of(group, member) for group in groups):

@@ -35,8 +35,7 @@ class ReplicaBase:
     """The base class of a replica. It holds the replica's consensus algorithm (such as Raft) and
     state machine, and sends messages to other replicas and replies to clients.
 
-    ``space`` identifies the key prefix under which the storage engine holds the rows of
-    ``machine``.
+    The argument `space` is the number that prefixes the state machine's keys in the storage engine.
     """
 
     def __init__(

@@ -67,7 +67,9 @@ NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup"})
 """Internal commands that only other nodes may send."""
 
 DRAIN_MS = 250
-"""Approximate time that a node needs to work through a full request queue."""
+"""An estimate of the time, in milliseconds, that a node needs to process a full request queue. Used
+to compute how long a client should wait before retrying when the node is busy.
+"""
 
 RETRY_MS_MIN, RETRY_MS_MAX = 20, 2000
 
@@ -339,7 +341,10 @@ class Batcher:
 
     An entry is applied in one step on every replica, which delays heartbeats. Entries are therefore
     limited by *weight* as well as size: a command that may touch a thousand keys counts as a
-    thousand commands. ``lease_keys`` returns the number of keys of a lease.
+    thousand commands.
+
+    The argument `lease_keys` is a function that returns the number of keys attached to a lease.
+    Revoking a lease deletes these keys, so they count towards that command's weight.
     """
 
     def __init__(self, config: Config, lease_keys: Callable[[int], int]) -> None:

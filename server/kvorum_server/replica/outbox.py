@@ -45,8 +45,9 @@ loop, as a multiple of the ``scan_slice_rows`` option.
 
 
 WATCH_EVENTS_PER_COMMAND = 4
-"""The number of watch events that a node may process in one iteration of its main loop, as a
-multiple of the ``apply_commands_max`` option. It exceeds 1 so that lagging watches can catch up.
+"""A factor for the limit on watch events. In one iteration of its main loop, a node may process up
+to ``WATCH_EVENTS_PER_COMMAND * apply_commands_max`` watch events. The factor exceeds 1 so that
+lagging watches can catch up.
 """
 
 
@@ -67,16 +68,17 @@ class SendAfterSync:
 
 
 class TurnBudget:
-    """The remaining amount of work (commands, reads, watch events) that the node may do while it
-    processes one batch of events. The limit keeps heartbeats from being delayed.
+    """The amount of work that the node may still do in the current iteration of its main loop. The
+    limit keeps heartbeats from being delayed.
 
-    All groups of the node share the budget. Work that does not fit continues with the next batch.
+    All Raft groups on the node share the budget. Work that does not fit continues in the next
+    iteration.
     """
 
     def __init__(self, config: Config) -> None:
         self.commands = config.apply_commands_max
-        """The number of commands that may still be applied in this batch of events. An expensive
-        command, such as a range delete, counts as several.
+        """The number of commands that may still be applied in this iteration of the node's main
+        loop. An expensive command, such as a range delete, counts as several.
         """
         self.points = config.apply_commands_max
         """The number of single-key reads that may still run in this iteration of the node's main
@@ -91,8 +93,9 @@ class TurnBudget:
         node's main loop.
         """
         self.watch_effort = WATCH_EVENTS_PER_COMMAND * config.apply_commands_max
-        """The number of watch events that may still be read or delivered in this iteration of the
-        node's main loop. Delivering a large event counts as several.
+        """The remaining work budget for watches in this iteration of the node's main loop. Reading
+        an event from the change history costs one unit. Delivering the event costs extra, depending
+        on its size.
         """
 
 

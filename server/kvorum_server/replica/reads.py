@@ -38,8 +38,8 @@ Without them, the client would resend the query to other nodes and finally close
 """
 
 RANGE_ROWS_MIN = 64
-"""The minimum number of rows that a range query counts as having read. The count is charged against
-``TurnBudget.rows``, the node's limit on rows read per batch of events.
+"""The minimum cost of a range query, in rows. A query that reads fewer rows still uses this much of
+the node's read budget (``TurnBudget.rows``).
 """
 
 Waiting = tuple[int, int, Query, float]
@@ -93,7 +93,7 @@ class RoundRobin(Generic[Item]):
 
     @property
     def is_in_use(self) -> bool:
-        """Whether at least one client connection has queued requests or is paused."""
+        """Whether any connection's queue holds items or has been paused with :meth:`pause`."""
         return bool(self._ready or self._paused)
 
     def put(self, connection: int, request: int, item: Item, *, first: bool = False) -> None:

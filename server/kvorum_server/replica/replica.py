@@ -215,9 +215,9 @@ class Replica(ReplicaBase):
 
     def is_done(self, outbox: Outbox) -> bool:
         """Return whether this replica has finished handling its incoming Raft messages and
-        requests, so that the caller does not need to call ``drain``.
+        requests.
 
-        As a side effect, this method may move outgoing Raft messages to `outbox`.
+        If the only work left is to send Raft messages, add them to `outbox` and return True.
         """
         consensus = self.consensus
         if consensus.has_more_than_messages() or self.has_due_backlog or self.transfers.in_progress:
@@ -351,7 +351,9 @@ class Replica(ReplicaBase):
 
     @property
     def has_work(self) -> bool:
-        """Whether requests or snapshot transfers have work left, even without new events."""
+        """Whether this replica has queries to run, new requests to process, or snapshot chunks that
+        it can send now.
+        """
         requests = self.requests
         return requests.reads.has_work or requests.has_new or self.transfers.has_work
 

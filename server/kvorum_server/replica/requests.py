@@ -54,7 +54,9 @@ THIS_NODE = 0
 """The connection id of the node's own commands. Client connections start at 1."""
 
 NODES = -1
-"""The connection id of requests from other nodes (see ``multigroup/group_requests.py``)."""
+"""A placeholder that is used instead of a client's connection id when a request comes from another
+node (see ``multigroup/group_requests.py``).
+"""
 
 
 @dataclass(slots=True)
@@ -96,8 +98,9 @@ class Requests:
         self._follow_ups_are_due = False
         self._log_was_full = False
         self._postponed: list[tuple[int, Admitted]] = []
-        """Non-urgent commands that finish a transaction. They wait to be batched with the next
-        write. If there is no write before the next tick, they are proposed then.
+        """Delayed ``finish`` commands, which tell this partition to commit or abort a
+        cross-partition transaction. They wait to share a log entry with the next write, at most
+        until the next tick.
         """
 
     def _lease_keys(self, lease: int) -> int:
@@ -307,7 +310,7 @@ class Requests:
 
     @property
     def has_new(self) -> bool:
-        """Whether ``propose`` has work: commands to append to the log, or linearizable queries that
+        """Whether there are new commands to append to the log, or new linearizable queries that
         need a confirmation of leadership.
         """
         return bool(

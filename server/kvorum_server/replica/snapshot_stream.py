@@ -165,8 +165,8 @@ class SnapshotSender:
         return self._idle_ticks < self.timeout_ticks
 
     def close(self) -> None:
-        """End this transfer: drop the unacknowledged chunks, and release the storage engine's
-        point-in-time view from which they were read.
+        """Stop sending the snapshot to the follower. Discard the buffered chunks, and release the
+        snapshot in the storage engine.
         """
         self._rows = None
         self._unacknowledged.clear()

@@ -106,12 +106,13 @@ class SnapshotTransfers:
         of log entries that followers need after a snapshot.
         """
         self._catch_up_timeout_ticks = config.snapshot_timeout_ticks
-        """The timeout, in timer ticks, for a follower that is fetching the log entries after a
-        snapshot. It is copied from the last completed snapshot transfer, whose timeout grows with
-        the snapshot's size.
+        """The number of timer ticks after which the leader stops sending log entries to a follower
+        that has installed a snapshot but makes no further progress. All followers share this value.
         """
         self.rebuilding: set[ReplicaId] = set()
-        """Followers that need a snapshot because they lost their state, but not their log."""
+        """Followers that still have their Raft log, but need a snapshot because they lost their
+        state machine data.
+        """
         self._request_ticks = 0
         self.sharers = 1
         """The number of groups on this node that are sending snapshots."""
@@ -126,12 +127,13 @@ class SnapshotTransfers:
 
     def begin(self, target: ReplicaId) -> None:
         """Schedule sending a snapshot to the follower `target`, which needs log entries that the
-        leader has already compacted.
+        leader has already compacted. Do nothing if a snapshot is still being sent to `target`.
 
-        If ``LogTail``, the on-disk copy of the log, still has those entries, send them instead. Do
-        nothing if a snapshot is still being sent to `target`. Finished transfers are closed first,
-        because a follower that has just installed a snapshot may already need a newer one.
+        If the leader has kept a separate copy of the compacted entries, send those entries instead
+        of a snapshot.
         """
+        # Close completed transfers before checking `_senders`, because a follower that has just
+        # installed a snapshot may already need a newer one.
         self._finish_installed_transfers()
         if target in self._senders:
             return
@@ -167,6 +169,7 @@ class SnapshotTransfers:
                 self._end(target)
 
     def _keep_tail_after(self, completed: SnapshotSender) -> None:
+        # Reuse the timeout of the completed transfer, which grows with the snapshot's size.
         self._tail_ticks = self._catch_up_timeout_ticks = completed.timeout_ticks
 
     def _end(self, target: ReplicaId) -> None:
@@ -237,8 +240,8 @@ class SnapshotTransfers:
         return min(snapshots + [one.matched for one in self._catching_up.values()], default=None)
 
     def forget_tail(self) -> None:
-        """Discard the on-disk copy of recent log entries, which was kept so that followers could
-        catch up after installing a snapshot.
+        """Discard the extra copy of log entries that the leader kept so that followers could catch
+        up after installing a snapshot. The Raft log itself is not changed.
         """
         if self._tail is not None:
             self._abandoned_spaces.append(self._tail.space)

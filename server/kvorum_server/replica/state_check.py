@@ -1,8 +1,11 @@
-"""Periodic check that all replicas of a group have the same state, by comparing hashes.
+"""Periodic check that all replicas of a group have the same state.
 
-Nothing here is durable, because the next round detects whatever this one misses. A new leader
-starts without results but can finish its predecessor's round, since followers report to the current
-leader. The check does not find the differing row; a corrupt replica is replaced as a whole.
+Each replica hashes its data at the same log index, and the leader compares the hashes. The check
+does not find the differing row; a corrupt replica is replaced as a whole.
+
+The hashes are kept only in memory. If a restart interrupts a check, the next check detects any
+difference. If the leader changes, the new leader can finish the check, because followers send their
+hashes to the current leader.
 """
 
 from collections import defaultdict

@@ -1,7 +1,8 @@
-"""Timing of client requests by phase. It is used only for metrics, never for decisions.
+"""Records when client requests arrive, start to be processed, are synced to disk and are committed.
+These times are used only for metrics.
 
-A *moment* is a time in seconds on the node's monotonic clock. All events of one batch share the
-same moment.
+A *moment* is a time in seconds on the node's monotonic clock. Everything that the node processes in
+one iteration of its main loop gets the same moment.
 """
 
 from collections import deque
@@ -47,8 +48,8 @@ class LogTimings:
         self._committed.append((index, moment))
 
     def of(self, index: int) -> tuple[float, float]:
-        """Return the times (durable, committed) of the log entry at `index`. A time is 0 if that
-        event has not happened or was not recorded.
+        """Return the time at which the log entry at `index` was synced to disk, and the time at
+        which it was committed. A time that has not been recorded is returned as 0.
 
         Each call discards the times of earlier entries, so `index` must not decrease between calls.
         """
@@ -71,8 +72,8 @@ def _moment_of(marks: deque[tuple[int, float]], index: int) -> float:
 class ServedRequests:
     """Counts completed requests, and records their timing for latency metrics.
 
-    Requests that arrive in one batch all have the same arrival time. They share one record if they
-    also have the same Raft group and operation.
+    Requests with the same Raft group, operation and arrival time are combined into one timing
+    sample.
     """
 
     __slots__ = ("_of",)
