@@ -1,9 +1,11 @@
 """The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
-A write may have been applied only after `UnknownOutcome`; after any other error the request changed
-nothing. Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE,
-WINDOW_EXCEEDED) and leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the
-caller only as `UnknownOutcome` or `Unavailable`.
+`UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
+request changed nothing.
+
+Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
+leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as
+`UnknownOutcome` or `Unavailable`.
 """
 
 from __future__ import annotations
@@ -180,7 +182,7 @@ class LockLost(LeaseLost):
 
 
 class Locked(KvorumError):
-    """Another client held the lock, or a transaction locked the key, until the timeout."""
+    """The call timed out while waiting for a lock, or for a key that a transaction has locked."""
 
     _has_yielded = False
 
@@ -206,7 +208,8 @@ class ClientClosed(KvorumError):
 
 
 def _restore(kind: type[KvorumError], arguments: tuple[object, ...]) -> KvorumError:
-    """Unpickle an error whose constructor requires more than its `args`."""
+    """Create an exception of the class `kind` for unpickling, without calling its `__init__`."""
+    # `__init__` may require arguments that are not stored in the exception's `args`.
     return kind.__new__(kind, *arguments)
 
 

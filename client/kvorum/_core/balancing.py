@@ -63,13 +63,12 @@ class Balancer:
         ]
 
     def divide(self, route: Route, now: float) -> Iterator[Link]:
-        """Load balance the queued reads of one Raft group across its healthy replicas, and yield
-        the connection to each chosen replica.
+        """Divide the reads in the request queue `route` among the healthy replicas of its Raft
+        group.
 
-        `route` is the queue. Before each yield, `route.share` is set to the number of requests to
-        send on that connection.
-
-        Stops when the route is empty or no replica is healthy.
+        Yield the connection to each chosen replica. After each yield, the caller must send up to
+        `route.share` queued reads on that connection. Stop when the queue is empty or no replica is
+        healthy.
         """
         while route.has_work():
             links = self._directory.replicas(route.group)
@@ -87,9 +86,10 @@ class Balancer:
             yield from self._divide_among(self._directory.nearest(good), route, links)
 
     def _divide_among(self, targets: list[Link], route: Route, links: list[Link]) -> Iterator[Link]:
-        """Distribute the reads that are queued in `route` over the connections `targets`.
+        """Divide the reads in the request queue `route` among the connections `targets`.
 
-        Yield each chosen connection. The caller must then send the next `route.share` reads on it.
+        Yield each chosen connection, after setting `route.share` to the number of reads that the
+        caller must send on that connection.
         """
         # `links` has the connections to all replicas, in round-robin order; `targets` is a subset.
         # Use the least loaded target first. If loads are equal, follow the round-robin order.
@@ -127,9 +127,10 @@ def _is_good(route: Route, link: Link) -> bool:
 
 
 def _probe(route: Route, link: Link, now: float) -> bool:
-    """Return whether to send a test request on `link`, to see if its failed node has recovered.
+    """Return whether to send a test request on the connection `link`, to check if the remote node
+    has recovered from a failure.
 
-    If so, also record that the test request is being sent.
+    If the result is True, also record that the test has started.
     """
     rejection = route.rejections.get(link)
     ejections = [one for one in (link.health, rejection) if one is not None and not one.is_good]

@@ -121,11 +121,9 @@ class Call:
         self.carriers = tuple(carrier for carrier in self.carriers if carrier is not link)
 
     def settled_copy(self) -> Self:
-        """Return a copy of this request that is already marked as completed.
-
-        To abandon a request that it has sent, a connection replaces the request with this copy. A
-        response that arrives later is then discarded.
-        """
+        """Return a copy of this request that is marked as completed. The original is unchanged."""
+        # `Link.disown` puts the copy in its table of in-flight requests, so that a late response is
+        # discarded. The original stays pending and can be resent.
         settled = copy(self)
         settled.promise = Outcome()
         settled.promise.set_result(None)
@@ -231,8 +229,10 @@ class CommandCall(Call):
         self.repeatable = True
 
     def encode_alone(self, *, repeatable: bool) -> None:
-        """Serialize this write without a session id, which means that the cluster cannot detect
-        duplicates. Pass `repeatable=True` if the write is safe to resend anyway.
+        """Serialize this write without a session id, so the cluster cannot detect duplicates of it.
+
+        `repeatable` is stored in `self.repeatable`. If it is True, the client may resend the write
+        even if an earlier attempt may have been applied.
         """
         assert self.sequence == 0, "the call belongs to a session"
         self.encoded = self.batch.SerializeToString()

@@ -75,7 +75,9 @@ class Directory:
         self._leaders: dict[int, str] = {}
         self._holders: dict[int, tuple[str, ...]] = {}
         self.level = 0
-        """The highest feature level that any node has reported."""
+        """The cluster's feature level: a version number that determines which features are enabled.
+        If nodes report different levels, this is the highest one.
+        """
         self._catalog_index = -1
 
     # --- Cluster information ---
@@ -284,11 +286,11 @@ class Directory:
             route.search(now + search_delay(route.steps) * (1 + self._jitter()))
 
     def suggest(self, route: Route, address: str, now: float) -> bool:
-        """Send the future requests of the queue `route` to `address`, which a node has reported as
-        the Raft leader's address. Return whether this was done.
+        """Make the node at `address` the destination of the request queue `route`, and return True.
+        `address` is the reported address of the Raft leader.
 
-        Do nothing if `address` is empty or that node is currently unavailable. Also do nothing for
-        a queue of stale reads, because those need no leader.
+        Return False and change nothing if `address` is empty, if that node is unavailable, or if
+        the queue is for stale reads, which need no leader.
         """
         if not address or route.any_replica:
             return False

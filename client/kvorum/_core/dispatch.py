@@ -88,8 +88,7 @@ class Dispatcher:
         self._is_closed = False
         self._principal = 0
         """The numeric id of the user that this client is authenticated as, or 0 if it is anonymous.
-
-        Nodes report it in their handshake.
+        A node sends this id to the client when a connection opens.
         """
         self.cluster_id = cluster_id
         self.table: RoutingTable | None = None
@@ -124,8 +123,8 @@ class Dispatcher:
         return self.directory.leader_of(group)
 
     def open_sessions(self) -> list[tuple[Route, ClientSession]]:
-        """Return a `(route, session)` pair for each session that this client has open in a Raft
-        group. `route` is the group's request queue, through which the session can be closed.
+        """Return this client's sessions, as (request queue of a Raft group, session with that
+        group) pairs.
         """
         return [(route, route.session) for route in self._routes.values() if route.session]
 
@@ -271,8 +270,10 @@ class Dispatcher:
             log("cannot connect to %s: %s", link.address, reason)
 
     def unauthenticated(self, reason: str) -> None:
-        """Handle a node's rejection of the client's credentials. If the client has no open
-        connection to any node, fail all pending calls; otherwise do nothing.
+        """Handle a node's rejection of the client's credentials.
+
+        If a connection to another node is open, do nothing, because that node may still serve the
+        client. Otherwise fail all pending calls.
         """
         if not self.directory.is_reachable:
             self.pending.fail_all(Unauthenticated(reason), reason)
@@ -463,14 +464,14 @@ class Dispatcher:
     # --- Sessions ---
 
     def _open_session(self, route: Route, waiting: CommandCall) -> None:
-        """Queue a request that opens a client session with a Raft group, unless such a request is
-        already pending. The group uses the session to detect retried writes and apply them only
-        once.
+        """Queue a request that opens a client session with the Raft group `route.group`, unless
+        such a request is already pending.
 
-        `route` holds the client's request queues for that group. The new request goes to the front
-        of the write queue. `waiting` is the write that needs the session; the new request gets its
-        deadline.
+        `waiting` is the write that needs the session. The deadline of `waiting` also applies to
+        opening the session.
         """
+        # The group uses the session to detect retried writes and apply them only once, so this
+        # request goes to the front of the write queue.
         if route.opening is not None:
             return
         route.opening = session_opening(waiting)

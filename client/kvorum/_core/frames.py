@@ -1,14 +1,15 @@
 """Pack a client's queued requests into frames, the messages that it sends to a node.
 
-All queued requests for one node are sent together, because each frame costs system calls, wake-ups
-and an fsync. A frame holds at most 1 MiB or 1,024 requests (the limit of a log entry); a larger
-request is sent alone.
+Queued requests for the same node are sent together, because many small frames would cost more
+system calls, wake-ups and fsyncs.
 
-Within a frame, writes are grouped into batches. Each write is already encoded as protobuf, so a
-batch is built by concatenating the encoded writes.
+Within a frame, the writes for a Raft group are grouped into batches. A batch is built by
+concatenating writes that are already encoded as protobuf. So that a batch fits into one Raft log
+entry, it is limited to 1,024 writes and 1 MiB. A larger write forms a batch of its own.
 
-Urgent writes, such as lease renewals, come first in a frame and form a separate batch that is
-marked as urgent. An overloaded node can then accept that batch while it rejects the other writes.
+Urgent writes, such as lease renewals, form a separate batch that is marked as urgent and precedes
+the group's other writes. An overloaded node can then accept that batch while it rejects the other
+writes.
 """
 
 from collections import deque
@@ -88,10 +89,9 @@ class Packer:
         return waiting
 
     def rest(self) -> Iterable[tuple[Link, bytes]]:
-        """Return a `(connection, bytes)` pair for each connection's send buffer.
+        """Return the buffered data that still has to be sent, as `(connection, bytes)` pairs.
 
-        The bytes are the concatenated messages that `add` has buffered. The buffers are not
-        cleared.
+        Call this once, after the last call to `add`. It does not clear the buffers.
         """
         return self._frames.items()
 

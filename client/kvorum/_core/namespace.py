@@ -54,9 +54,12 @@ class Namespace:
     # --- Keys ---
 
     def key(self, key: bytes) -> bytes:
-        """Return `key` with the client's namespace prefix prepended. Keys in the reserved key space
-        are returned unchanged. So is an empty key, so that the cluster rejects it.
+        """Return `key` with the client's namespace prefix prepended.
+
+        Return `key` unchanged if it is empty or starts with a zero byte, which marks an internal
+        key.
         """
+        # An empty key must stay empty, so that the cluster rejects it.
         return self.prefix + key if key and not key.startswith(RESERVED) else key
 
     def range(self, key: bytes, range_end: bytes) -> tuple[bytes, bytes]:

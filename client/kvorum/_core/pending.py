@@ -84,8 +84,8 @@ class PendingCalls:
     def expire(self, session: ClientSession) -> None:
         """Mark the client session `session` as expired.
 
-        Detach its pending writes that were certainly not applied, so that they can be resent in a
-        new session. Writes that may have been applied are left unchanged.
+        Prepare its pending writes for resending in a new session, by clearing their session and
+        sequence number. Skip the writes that may already have been applied.
         """
         session.expired = True
         # A new session would not detect a duplicate of a write that may have been applied. The

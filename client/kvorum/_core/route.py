@@ -86,7 +86,9 @@ class Route:
         self.redirects = 0
         self.cursor = 0
         self.steps = 0
-        """The number of endpoints tried since the group last responded."""
+        """The number of attempts that the client has made to find a node that serves this Raft
+        group. It is reset to 0 when such a node is found.
+        """
         self.term = self.revision = 0
         """`term` is the Raft term in the group's latest response, and `revision` is the revision in
         that response.
@@ -95,8 +97,8 @@ class Route:
         self.log_time_received_at = NEVER
         self.is_spread = False
         self.rejections: dict[Link, NodeHealth] = {}
-        """The health of the nodes that have rejected this group's reads, keyed by connection. Load
-        balancing uses it to avoid those nodes for a while.
+        """The backoff state of each node that has rejected a read for this Raft group, keyed by the
+        connection to the node. Load balancing avoids such a node for a while.
         """
         self.share = ALL_WAITING
         """The maximum number of queued requests to send in the next message.

@@ -46,9 +46,8 @@ class Reader:
         """Converts a message to an `Event`."""
         self.feeds: tuple[Feed, ...] = ()
         self.events: deque[tuple[Feed, Event, int]] = deque()
-        """The received events that have not been moved to the `taken` queue yet, oldest first. Each
-        entry is (the per-partition subscription that received the event, the event, its size in
-        bytes).
+        """The received watch events that have not been made available to the application yet,
+        oldest first. Each entry is (subscription, event, size of the event in bytes).
         """
         self.taken: deque[tuple[Feed, Event]] = deque()
         """The events that the application will read next, as (subscription, event) pairs. This
@@ -216,7 +215,8 @@ class NodeFeeds:
         progress. The futures also complete when the connection to the node ends.
         """
         self.progress: dict[int, WatchProgress] = {}
-        """The latest progress notification of each group."""
+        """The latest watch progress notification from this node for each Raft group, by group id.
+        """
         self.received_at = now
         self.probed_at = now
 

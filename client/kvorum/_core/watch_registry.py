@@ -54,8 +54,10 @@ exceeded, each watch that receives another event is paused.
 """
 
 QUIET_SECONDS = 2.0
-"""The idle time before requesting a progress notification, and the time allowed for the response.
-This distinguishes an idle range from a stopped process or a dead network.
+"""How long a node may be silent on a watch connection before the client checks that it is alive.
+
+The client checks by requesting a progress notification. If the node stays silent for the same time
+again, the client closes the connection.
 """
 OPENING_SECONDS = 0.250
 """How long a watch stream to a node may take to open before the client prefers other nodes for its
@@ -171,8 +173,10 @@ class WatchRegistry:
         return True
 
     def leave(self, feed: Feed, now: float) -> None:
-        """Cancel the watch subscription `feed` on a node that lags behind the leader. The next call
-        to `flush` looks for another node on which to resume the subscription.
+        """Cancel the watch subscription `feed` on its current node, so that the next `flush` can
+        resume it on another node.
+
+        Call this after detecting that the current node lags behind the leader.
         """
         stream = feed.carrier
         if stream is not None:

@@ -45,7 +45,7 @@ half a second, which spreads out the retries of many clients that update the sam
 K = TypeVar("K")
 T = TypeVar("T")
 Pending: TypeAlias = tuple[Request, asyncio.Future[T]]
-"""A call in flight and the future for its result."""
+"""The type of a tuple (request in flight, future for its result)."""
 
 
 class Caller:
@@ -274,12 +274,12 @@ class Caller:
     ) -> list[T]:
         """Wait for all requests in `calls`, and return their results in order.
 
-        If any fail, wait for the others and then raise one error: the first `UnknownOutcome` if
-        there is one, otherwise the first error.
+        If any request fails, wait for the others. Then raise the first `UnknownOutcome`, or the
+        first error if there is no `UnknownOutcome`.
 
-        If only some writes succeeded, raise `UnknownOutcome` instead of `Unavailable` or
-        `DeadlineExceeded`. The caller passes `has_written=True` if writes of the same operation
-        have already succeeded before `calls`.
+        If the requests are writes and at least one succeeded, `Unavailable` and `DeadlineExceeded`
+        are converted to `UnknownOutcome`. Pass `has_written=True` to count an earlier write of the
+        same operation as such a success.
         """
         outcomes = await self.outcomes(calls)
         errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]

@@ -9,11 +9,9 @@ the timeout. Between these bounds, the time is estimated from the duration of ea
 
 
 class CommitBudget:
-    """Tracks a transaction's deadline and how long its failed commits took, to decide whether there
-    is enough time for another attempt.
+    """Decides whether a transaction has enough time before its deadline to try another commit.
 
-    A commit that is sent just before the deadline ends in UnknownOutcome, although the cluster is
-    healthy. It is better to report the previous, definite failure.
+    The decision is based on how long the earlier, rejected commit attempts took.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -34,6 +32,8 @@ class CommitBudget:
         """
         if self._commit_seconds is None:
             return self.deadline
+        # Leave time for the whole commit: one that is cut off by the deadline ends in
+        # `UnknownOutcome`, which is worse than reporting that the previous attempt was rejected.
         # A rejected commit may have ended after the first of its two rounds.
         needed = max(3 * self._commit_seconds, COMMIT_SHARE_MIN * self._timeout)
         return self.deadline - min(needed, COMMIT_SHARE_MAX * self._timeout)

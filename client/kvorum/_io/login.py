@@ -96,12 +96,12 @@ class Login:
         return self._token
 
     async def _await_login(self, address: str, dial: DialPlain, wait_until: float) -> str | None:
-        """Wait until one of this client's logins finishes. If necessary, first start a login at the
-        node at `address`.
+        """Wait for a login attempt at any node to finish. If necessary, first start one at
+        `address`.
 
-        If that node issues no tokens, for example because auth is disabled, return the string to
-        send in place of a token. Otherwise return None. None does not mean success: the caller must
-        check whether the client now has a token.
+        Normally return None; the caller must then check whether the client has a token. If the
+        login at `address` finishes without a token, for example because auth is disabled, return
+        the credentials string from `_log_in`.
 
         Raise `StreamBroken` if the login at `address` failed, or if any node rejected the password.
         """
@@ -136,14 +136,13 @@ class Login:
         return self._logins
 
     async def _log_in(self, address: str, dial: DialPlain) -> str | None:
-        """Log in at the node at `address`. If the node issues a login token, store the token and
-        return None.
+        """Log in at the node at `address`. There are three possible results:
 
-        If no token is issued, return the string that the client should send as its credentials
-        instead:
+        - None: the node issued a token, which is now stored in this object.
+        - The user name, encoded by `claim_of`: the client has no password, or auth is disabled.
+        - An empty string: the node's release is too old to support logins.
 
-        - the encoded user name, if the client has no password or the cluster has auth disabled;
-        - an empty string, if the node's release is too old to support logins.
+        If the result is a string, the client sends that string as its credentials.
         """
         try:
             async with asyncio.timeout(LOGIN_SECONDS_MAX):

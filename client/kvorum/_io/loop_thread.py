@@ -75,8 +75,8 @@ class LoopCall(Generic[T]):
         self._is_abandoned = False
 
     def begin(self) -> None:
-        """Start an asyncio task that runs this call's coroutine. Do nothing if the task has already
-        started or the call was cancelled.
+        """Start the asyncio task that does the work of a blocking client method. Do nothing if the
+        task has already started or the method was interrupted.
         """
         if self._task is None and not self._is_abandoned:
             self._context.run(_current_call.set, self)

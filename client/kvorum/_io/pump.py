@@ -113,9 +113,9 @@ class Core(Protocol[Frame_contra]):
     def unauthenticated(self, reason: str) -> None:
         """Handle a node's rejection of this client's credentials.
 
-        Do nothing if a connection to another node is open. Otherwise fail every pending operation
-        that this object manages with `Unauthenticated`. A write that may already have been applied
-        fails with `UnknownOutcome` instead.
+        If a connection to another node is open, do nothing, because that node may still serve the
+        client. Otherwise fail the pending requests or watches with `Unauthenticated`. A write that
+        may already have been applied fails with `UnknownOutcome` instead.
         """
         ...
 

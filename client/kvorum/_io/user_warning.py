@@ -11,10 +11,9 @@ from kvorum._io.loop_thread import waiting_thread
 
 
 def warn_application(message: str) -> None:
-    """Issue a `UserWarning` for the line of the application that called the current SDK method.
-
-    A `stacklevel` cannot do this, because a method of the blocking client runs in another thread.
-    """
+    """Issue a `UserWarning` that shows the source line at which the application called the SDK."""
+    # The `stacklevel` argument of `warnings.warn` cannot find that line, because a method of the
+    # blocking client runs in another thread.
     frame = sys._getframe()
     if (thread := waiting_thread()) is not None:
         frame = sys._current_frames().get(thread.ident or 0, frame)

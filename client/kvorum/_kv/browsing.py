@@ -180,10 +180,13 @@ class _Level:
     async def pages(
         self, query: Query, last: bytes, limit: int
     ) -> AsyncIterator[Iterable[LevelEntry]]:
-        """Yield a directory-style listing of the key range in `query`, page by page. Start after
-        the key passed as `last`.
+        """List the keys in the range of `query` like a directory, and yield the listing page by
+        page.
 
-        Stop after `limit` entries, unless `limit` is 0.
+        Each entry is a key or a "subdirectory". For example, with the prefix "a/" and the delimiter
+        "/", the keys "a/b/1" and "a/b/2" become the single entry "a/b/".
+
+        Start after the key `last`. Stop after `limit` entries, unless `limit` is 0.
         """
         table = await self._caller.table("list_level", self._timeout)
         groups = table.groups_of_range(query.range.key, query.range.range_end)

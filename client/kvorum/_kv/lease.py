@@ -221,8 +221,8 @@ class BlockingLease(BlockingContext[Lease]):
 
 
 async def grant_in(group: int, lease: SupportsIndex | None) -> None:
-    """Make sure that `lease` exists in the partition `group`, so that keys there can be attached to
-    it. A `Lease` object is created separately in each partition, on first use.
+    """Create the server-side lease for the `Lease` object `lease` in the partition `group`, unless
+    it already exists there. Keys in that partition can then be attached to the lease.
 
     Do nothing if `lease` is None or an integer id.
     """
@@ -233,10 +233,10 @@ async def grant_in(group: int, lease: SupportsIndex | None) -> None:
 
 
 async def grant_all(group: int, txn: Txn) -> None:
-    """Grant the `Lease` objects that the puts in `txn` use, so that those leases exist in the
-    partition `group` before `txn` runs there.
+    """Make sure that the partition `group` has a server-side lease for each `Lease` object that a
+    put in `txn` uses.
 
-    Each partition keeps its own copy of a lease. Existing copies are left unchanged.
+    Each partition keeps its own copy of a lease, so call this before running `txn` in `group`.
     """
     for operation in (*txn.then, *txn.otherwise):
         match operation:

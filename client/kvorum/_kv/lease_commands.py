@@ -153,13 +153,13 @@ class LeaseMethods(KeyValue):
     async def lease_info(
         self, lease: int, *, of_key: Bytes | None = None, timeout: Duration | None = None
     ) -> LeaseInfo | None:
-        """Return the state of a lease, including its keys.
+        """Return the state of a lease. The result lists the lease's keys unless `of_key` is given.
 
         Args:
             lease: The id of the lease.
-            of_key: Look up the lease only in this key's partition. The result then lists no keys.
-                Pass this for a key that was written with a `ttl`. Such a write creates a lease in
-                the key's partition only, and other partitions may use the same id for other leases.
+            of_key: Look up the lease only in this key's partition. Pass this for a key that was
+                written with a `ttl`. Such a write creates a lease in the key's partition only, and
+                other partitions may use the same id for other leases.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -308,8 +308,8 @@ class _Broadcast:
         This is true for a lease from `grant_lease`. Other leases, such as that of a lock, exist
         only in the partitions that use them.
 
-        `groups` has the numbers of partitions in which the lease exists. This method may query one
-        of those partitions.
+        `groups` contains the ids of partitions that have the lease. If the lease id does not show
+        the kind of lease, this method reads the lease from one of those partitions.
         """
         if lease >= MANAGED_LEASE_MIN:
             return False  # the lease of a `Lease` object or a lock exists only where it is used

@@ -31,8 +31,8 @@ JSON, and JavaScript and jq round larger integers.
 MANAGED_LEASE_MIN = 1 << SHOWN_LEASE_BITS
 """The lowest id of a lease that the client renews automatically, such as the lease of a lock.
 
-Such a lease exists only in the partitions that store its keys. For any id from this value up,
-`keep_alive` therefore accepts that some partitions do not have the lease.
+A lease from `grant_lease` exists in every partition, but these leases exist only in the partitions
+that use them. `keep_alive` therefore does not fail if only some partitions have such a lease.
 """
 
 

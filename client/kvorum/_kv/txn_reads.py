@@ -41,10 +41,10 @@ class _Write(NamedTuple):
 
 
 class _Read(NamedTuple):
-    """A read of a txn that must be repeated, because the node returned an incomplete result.
+    """A range read inside a txn for which the node returned an incomplete result.
 
     Attributes:
-        query: Reads the same keys again, at the revision that the txn saw.
+        query: The request that fetches the full result, at the revision that the txn saw.
         result: The incomplete result, which the response to `query` overwrites.
     """
 

@@ -365,9 +365,10 @@ class Watch:
             yield [put_of(item) for item in page]
 
     def _items_before(self, start_revisions: Mapping[int, int]) -> AsyncIterator[Iterable[Item]]:
-        """Iterate over the watched range's contents just before the watch starts, page by page.
+        """Iterate, page by page, over the items that the watched range contained at the revision
+        before the watch's start revision.
 
-        `start_revisions` maps each group to its start revision.
+        `start_revisions` maps the id of each Raft group to the start revision in that group.
         """
 
         async def read_page(group: int, page: Query) -> ScanResult:

@@ -15,10 +15,12 @@ from kvorum._types import Bytes, Item
 
 @dataclass(slots=True, eq=False)
 class Hold:
-    """The record of one acquisition of a distributed lock. `owner` is the task or thread that holds
-    the lock. `depth` counts how many times the owner has entered it, for reentrant locks.
+    """The record of one acquisition of a distributed lock.
 
-    `local_lock` serializes the tasks that share the `Lock` object that acquired it.
+    Attributes:
+        owner: The task or thread that holds the distributed lock.
+        local_lock: The in-process lock on which tasks wait if they share one `Lock` object.
+        depth: How many times the owner has entered a reentrant lock.
     """
 
     contender: Contender
@@ -42,8 +44,10 @@ class Turn:
 
 
 class RecipeClient(KeyValue):
-    """The internal client on which locks, queues and other coordination objects are built. It has
-    the key-value methods, renews their leases and holds the state that they share.
+    """The internal key-value client on which locks, queues and other coordination objects are
+    built.
+
+    It also renews the leases of the coordination objects and stores their shared state.
     """
 
     def __init__(self, caller: Caller) -> None:
@@ -51,8 +55,9 @@ class RecipeClient(KeyValue):
         self.caller = caller
         self.leases = LeaseKeeper(caller)
         self.turns: WeakValueDictionary[bytes, Turn] = WeakValueDictionary()
-        """For each key that an `update` call is changing, the lock and the cached value that
-        concurrent updates of that key share. An entry disappears when the last update ends.
+        """The shared state of this client's concurrent `update` calls, by key. An entry has an
+        asyncio lock and the key's last known value. It is removed when the last update of the key
+        ends.
         """
         self.holds: dict[tuple[bytes, object], Hold] = {}
         """The locks that this client holds, keyed by (the lock's key prefix, the task or thread

@@ -85,8 +85,11 @@ class Contender:
         self._leases.drop([self.kept_lease])
 
     def lose(self) -> None:
-        """Record that this client has lost its position in the wait queue of a lock or similar
-        object. This happens when the cluster deletes the client's key from the queue.
+        """Mark this client's entry in a wait queue, such as that of a lock, as lost, and revoke the
+        entry's lease.
+
+        Call this after finding that the entry no longer exists in the cluster, for example because
+        its lease has expired.
         """
         self.abandon()
         if not self.ended.done():
@@ -148,8 +151,9 @@ async def contend(
 
 async def while_held(contender: Contender, step: Callable[[], Awaitable[T]]) -> T | None:
     """Await `step()` and return its result, retrying after `Unavailable` and `DeadlineExceeded`.
-    Stop and return None if this client loses its entry in a wait queue, such as that of a lock.
-    `contender` is that entry.
+
+    Before each attempt, check the lease of `contender`, and return None if that lease may no longer
+    be valid.
     """
     while contender.is_held:
         with suppress(Unavailable, DeadlineExceeded):

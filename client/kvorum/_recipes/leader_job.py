@@ -80,9 +80,10 @@ def underlying_interrupt(error: BaseException) -> BaseException | None:
     """Return the `KeyboardInterrupt` or `SystemExit` that was being handled when `error` was
     raised, or None.
 
-    Only errors that report a cluster outage or a lost lease are examined. Those errors would
-    otherwise restart a job that the user has tried to stop.
+    Always return None unless `error` reports a cluster outage or a lost lease.
     """
+    # A leader job is restarted after an outage or a lost lease. If such an error hid an interrupt,
+    # the job would restart although the user has tried to stop it.
     context = error.__context__ if isinstance(error, OUTAGES + LOSSES) else None
     while context is not None and not isinstance(context, KeyboardInterrupt | SystemExit):
         context = context.__context__

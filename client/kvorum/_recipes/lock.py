@@ -226,9 +226,12 @@ class Lock:
     async def _take(self, begin: Begin | None) -> bool:
         """Acquire the lock, and return whether that succeeded.
 
-        `begin` is a callback that starts the caller's timeout. It is called when this method has to
-        wait for another task or client. Pass None to return False instead of waiting.
+        If the lock is not free and `begin` is None, return False. If it is not free and `begin` is
+        a function, call `begin()` and wait for the lock.
         """
+        # `begin` starts the caller's timeout only if there is a wait, so that `timeout=0` can still
+        # acquire a free lock. When the timeout expires, this coroutine is cancelled.
+        #
         # Tasks that share this `Lock` object first queue on an in-process lock, so only one of them
         # at a time requests the lock from the cluster.
         if self._local_lock.locked() or self._queued:

@@ -145,11 +145,11 @@ class Optimistic:
         turn.since = now
 
     async def _write(self, turn: Turn, value: bytes, deadline: float) -> Item:
-        """Write `value` to the key that this object updates, and return the new `Item`. The key
+        """Write `value` to `self._key` with a compare-and-set, and return the new `Item`. The key
         keeps its lease.
 
-        The write is a compare-and-set against `turn.item`, the cached result of the previous read
-        or write. Raise `Conflict` if the key has changed since then.
+        `turn.item` is the last known state of the key. Raise `Conflict` if the key no longer has
+        that state.
         """
         item, now = turn.item, asyncio.get_running_loop().time()
         lease = 0 if item is None else item.lease

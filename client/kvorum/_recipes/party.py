@@ -31,8 +31,8 @@ from kvorum._recipes.mirror import Mirror, mirrored, read_state
 from kvorum._types import Bytes, Duration, Participant
 
 RETRY_SHARE = 0.1
-"""The delay before a party member whose lease expired retries a failed attempt to register again,
-as a fraction of the lease's TTL.
+"""The delay between a client's attempts to rejoin a `Party` (a group of live clients), as a
+fraction of the TTL of the client's lease.
 """
 
 
@@ -60,8 +60,8 @@ class Presence:
 
     @property
     def token(self) -> int:
-        """The number that identifies this client in the group's member list, `Party.members`. The
-        number changes when the client rejoins after its lease has expired.
+        """The number that identifies this client in the result of `Party.members`. The number
+        changes when the client rejoins after its lease has expired.
 
         Raises:
             InvalidRequest: This property is read outside the `async with party.join()` block.

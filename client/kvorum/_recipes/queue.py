@@ -54,11 +54,10 @@ from kvorum._types import Bytes, Duration, Item
 from kvorum_proto.command_pb2 import CommandBatch, TxnResult
 
 FOLLOWERS = 8
-"""The number of waiting consumers that watch the queue for new jobs, so that a job wakes only a few
-consumers.
+"""The number of waiting consumers that watch a queue for new jobs.
 
-Consumers that arrived later watch one earlier consumer instead. For example, the 10th consumer
-sleeps until the 2nd has stopped waiting.
+Any further consumers sleep until they are near the front of the waiting list, so that a new job
+does not wake all consumers.
 """
 KEYS_READ = 32
 """The initial limit on the number of keys that a consumer reads when it searches the queue for a
@@ -388,8 +387,8 @@ class Queue:
         `contender` is this client's entry in the list of waiting consumers. Return None if that
         entry is deleted first.
 
-        The callback `begin` starts the caller's timeout. It is called each time this method finds
-        no available job.
+        Call `begin()` whenever no job is available. The first such call starts the caller's
+        timeout, and later calls have no effect.
         """
         while True:
             keys_read = self._keys_read  # other tasks may increase it during the loop
@@ -413,6 +412,7 @@ class Queue:
             if len(lines) >= keys_read:
                 self._keys_read = max(self._keys_read, keys_read + keys_read // 2)
             else:
+                # Sleep until the consumer that is `FOLLOWERS` positions ahead has stopped waiting.
                 await until_deleted(
                     self._client, ahead[-FOLLOWERS], ahead[-FOLLOWERS], lines.revision
                 )

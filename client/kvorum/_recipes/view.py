@@ -140,7 +140,11 @@ class View(Mapping[bytes, Item]):
     # --- Reading ---
 
     def _readable_items(self) -> dict[bytes, Item]:
-        """Return the view's cached items, or raise the auth error that stopped their updates."""
+        """Return the local copy of the watched keys.
+
+        Raise `PermissionDenied` or `Unauthenticated` if that error has stopped the watch, unless
+        this object is closed.
+        """
         error = self._error
         if isinstance(error, PermissionDenied | Unauthenticated) and not self._is_closed:
             raise error.with_traceback(None)  # the traceback would grow with every access
