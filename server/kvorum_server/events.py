@@ -32,7 +32,7 @@ class Ticked:
     engine_is_behind: bool = False
     """Whether the engine holds too many unflushed rows in memory."""
     volume_bytes: int = 0
-    """The size of the volume; 0 = unknown."""
+    """The total size of the file system that holds the data directory, or 0 if unknown."""
 
 
 @dataclass(slots=True)
@@ -263,8 +263,9 @@ class Watched:
         self.progress = progress or {}
         """Progress notifications to send, as a map from Raft group to (revision, watch id).
 
-        Each one states that all watches up to that id have received their events up to that
-        revision.
+        Watch ids increase in order of creation. For example, (90, 3) means that the group's watches
+        with ids up to 3 have received their events up to revision 90. Newer watches are not
+        covered.
         """
         self.ended = ended or []
 
@@ -304,8 +305,8 @@ class Served:
     Writes wait until they are committed. Reads wait until the replica is known to be up to date.
     """
     example: Submission | Query
-    """One sample from a batch of completed requests. If the batch was slow, the slow request log
-    shows this request's key.
+    """The first request that was recorded in this batch. The slow request log shows this request's
+    key if the requests in the batch took too long.
     """
     count: int = 0
     refused: int = 0

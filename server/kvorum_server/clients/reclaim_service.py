@@ -59,8 +59,8 @@ class ReclaimService:
         self._runs: set[asyncio.Task[str]] = set()
         self._next_run: asyncio.Task[str] | None = None
         self._reclaimed: dict[int, int] | None = None
-        """Maps each replica's storage id to the revision up to which its history was compacted when
-        this node last started to free disk space. None before the first time.
+        """The compacted revision of each local replica, recorded at the start of the latest attempt
+        to free disk space. The attribute is None until the first attempt.
         """
         self._pause_until = 0.0
 

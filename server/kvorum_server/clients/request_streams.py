@@ -218,15 +218,16 @@ class RequestStreams:
             stream.revalidate()
 
     def refresh_overload(self, *, engine_is_behind: bool, watch_bytes: int = 0) -> None:
-        """Update the two conditions under which this node rejects requests: the storage engine is
-        behind with flushing, or too many reply bytes are unsent. This is expensive, so it runs once
-        per timer tick.
+        """Recompute whether this node is overloaded and must reject requests. This is expensive, so
+        call it only once per timer tick.
 
-        `watch_bytes` is the size of the events that wait in watch streams.
+        The node is overloaded if the storage engine is behind with flushing, or if its unsent
+        replies use too much memory. `watch_bytes` is the size of the unsent watch events.
         """
         self.engine_is_behind = engine_is_behind
         waiting = sum(stream.waiting_bytes for stream in self._open.values())
         replies = self._streams.replies
+        # Unsent watch events reduce the memory that remains for HTTP/2 replies.
         replies.set_frame_bytes(waiting + watch_bytes)
         waiting += min(replies.unsent_bytes, replies.limit)
         self._has_many_replies = waiting > self._streams.config.replies_bytes_max

@@ -27,7 +27,9 @@ from kvorum_server.events import Watched, WatchesRequested
 from kvorum_server.transport.remote_caller import RemoteCaller
 
 OVERHEAD_BYTES = 16
-"""The framing overhead per watch."""
+"""The estimated number of bytes that a response message needs per watch, in addition to the encoded
+events of that watch.
+"""
 
 
 class WatchStream(ClientStream[Watched]):

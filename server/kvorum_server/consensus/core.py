@@ -69,8 +69,10 @@ class ConsensusCore:
     """Set by the caller if this node's disk is full. Sent in heartbeats and their responses."""
 
     watched: bool
-    """Set by the caller if clients have watches on this replica. Sent in heartbeat responses, so
-    that the leader announces each commit immediately.
+    """Whether clients have watches on this replica. The node sets this flag.
+
+    A follower reports the flag in its heartbeat responses. If it is set, the leader sends that
+    follower new commit indexes without waiting for the next heartbeat.
     """
 
     rebuilding: bool
@@ -203,6 +205,7 @@ class ConsensusCore:
             return
         if isinstance(message, VoteRequest) and self.voter.should_ignore(message):
             return
+        # Do not adopt the term of a granted pre-vote, because that term has not started yet.
         if message.term > self.term and not _is_granted_pre_vote(message):
             from_leader = isinstance(message, (AppendRequest, HeartbeatRequest))
             self.become_follower(
@@ -753,8 +756,5 @@ class ConsensusCore:
 
 
 def _is_granted_pre_vote(message: ConsensusMessage) -> bool:
-    """Return whether `message` is a response that grants a pre-vote.
-
-    Such a response carries a term that has not started yet.
-    """
+    """Return whether `message` is a response that grants a pre-vote."""
     return isinstance(message, PreVoteResponse) and message.granted

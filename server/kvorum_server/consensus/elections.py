@@ -35,8 +35,10 @@ class Elections(Protocol):
     """
 
     def next_term(self, term: int, replica: ReplicaId) -> int:
-        """Return the term that `replica` must use for its next election. `term` is its current
-        term.
+        """Return the term that `replica` must use for its next election, given its current `term`.
+
+        In Raft, the result is ``term + 1``. Multi-Paxos may skip terms, because it reserves each
+        term for one replica.
         """
         ...
 
@@ -171,10 +173,10 @@ class Voter:
     def _should_restart_pre_vote(self, request: PreVoteRequest) -> bool:
         """Return whether this replica should restart its own pre-vote after rejecting `request`,
         another candidate's pre-vote request.
-
-        It should if both candidates have lost their connections to the leader, and the other
-        candidate's log is too far behind to win.
         """
+        # Restart if both candidates have lost their connections to the leader, and the other
+        # candidate's log is too far behind to win. The other candidate may now grant a pre-vote
+        # that it rejected while it was still connected.
         state = self.core.state
         return (
             isinstance(state, Candidate)

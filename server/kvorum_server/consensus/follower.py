@@ -1,8 +1,7 @@
-"""The follower role, shared by both protocols.
+"""The follower role, which is the same for Raft and Multi-Paxos.
 
-A follower's log matches the leader's up to the first conflict, and every entry that it has
-acknowledged is durable. Section numbers refer to the Raft paper; "thesis" refers to Ongaro's
-thesis.
+A follower's log matches the leader's up to the first conflict, and every entry that the follower
+has acknowledged is durable.
 """
 
 from typing import TYPE_CHECKING
@@ -45,7 +44,7 @@ class Follower:
         self._confirmed: tuple[int, int] | None = None
         """A (log index, time in ms) pair from a heartbeat of the leader, or None.
 
-        The leader guarantees that no write beyond that index was committed before that time. The
+        The log up to that index contains every write that was committed before that time. The
         follower uses the pair to bound the staleness of its data.
         """
         self._responded_at: int | None = None
@@ -114,7 +113,8 @@ class Follower:
                 assert message.commit <= core.log.last_index, "the commit index exceeds the log"
                 core.commit_to(max(core.commit, message.commit))
             case TimeoutNow() if source == core.leader and core.may_campaign():
-                # The leader requested this election, so no pre-vote is needed (thesis 3.10).
+                # The leader requested this election, so no pre-vote is needed (Ongaro's Raft
+                # thesis, section 3.10).
                 core.start_election(transfer=True, connection_lost=False)
             case LeaderStepDown() if source == core.leader:
                 core.become_follower(core.term, None, "the leader stepped down")

@@ -273,13 +273,13 @@ class Leader:
             self._hand_over(self.followers[self.transferee])
 
     def snapshot_failed(self, target: ReplicaId) -> None:
-        """Handle a failed snapshot transfer to the follower `target`: schedule a probe, an append
-        request that checks whether the follower's log matches up to the leader's last index.
-
-        If the follower rejects the probe, its response reveals where its log ends.
+        """Handle a failed snapshot transfer to the follower `target`. Schedule an append request to
+        find out which log entries the follower has.
         """
         progress = self.followers.get(target)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
+            # Assume that the follower has the whole log. If it does not, it rejects the request,
+            # and the rejection reveals where its log ends.
             progress.become_probe(self.core.log.last_index + 1)
             self._replication_due = True
 

@@ -145,7 +145,9 @@ class Log:
         return self._entries[first - self.start_index - 1 : last - self.start_index]
 
     def bytes_after(self, index: int) -> int:
-        """Return the size of the entries after `index`, none of which may be compacted."""
+        """Return the total size in bytes of the log entries after `index`. The caller must ensure
+        that these entries have not been compacted.
+        """
         assert index >= self.start_index, "the entries are compacted"
         return sum(map(entry_bytes, self._entries[index - self.start_index :]))
 

@@ -140,8 +140,8 @@ class LogRecovery(Candidate):
         voted for this one. This replica must fetch the entries up to that point before it can lead.
         """
         self._requested = (0, 0)
-        """The log position, as (index, term), after which this replica last requested missing
-        entries from another replica.
+        """The (index, term) sent in this replica's latest request for missing log entries. The
+        requested entries start at index + 1.
         """
 
     def tick(self) -> bool:

@@ -55,20 +55,25 @@ class Progress:
     A probe is an append request that searches for the position where the two logs match.
     """
     inflight: deque[int] = field(default_factory=deque)
-    """REPLICATE only: the last index of each request in flight, in ascending order."""
+    """The last log index of each append request in flight to this follower, in ascending order.
+    Used only while ``state`` is ``ProgressState.REPLICATE``.
+    """
     sent_commit: int = 0
     """The highest commit index sent to the follower."""
     sent_at: int = 0
     """The time at which the follower sent its latest heartbeat response (ms, follower's clock)."""
     round_started_at: int = 0
-    """The newest timestamp (ms) that the leader had received from this follower when it started its
-    latest leadership check. Such a check is a round of heartbeats to a quorum (Raft's ReadIndex).
+    """A copy of ``sent_at``, the timestamp in the follower's latest heartbeat response (ms,
+    follower's clock).
+
+    The leader makes this copy whenever it starts a round of heartbeats to confirm its leadership
+    (Raft's ReadIndex).
     """
     confirmed_at: int = 0
-    """The latest time (ms, follower's clock) at which this leader is known to have still been the
-    leader, as confirmed by a quorum.
+    """A timestamp (ms) that the follower sent in a heartbeat response. After receiving that
+    timestamp, the leader has confirmed its leadership with a quorum.
 
-    The leader sends this time to the follower, which uses it to bound the staleness of its data.
+    The leader sends the timestamp back, so that the follower can bound the staleness of its data.
     """
     disk_full: bool = False
     watched: bool = False

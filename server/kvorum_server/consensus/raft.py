@@ -37,9 +37,9 @@ class Raft:
         return log.is_up_to_date(request.last_index, request.last_term)
 
     def vote(self, log: Log, term: int) -> VoteResponse:
-        """Return a response that grants the vote for `term`. It omits the voter's last log index
-        and term, which a Raft candidate does not need.
-        """
+        """Return a response that grants the vote for `term`."""
+        # Unlike a Multi-Paxos candidate, a Raft candidate does not need the voter's last log index
+        # and term, so `log` is unused.
         return VoteResponse(term, True)
 
     def elected(self, core: ConsensusCore, votes: Mapping[ReplicaId, VoteResponse]) -> None:

@@ -129,7 +129,9 @@ class Status:
     last_index: int
     configuration: Configuration
     matched: dict[ReplicaId, int]
-    """On the leader: the highest index known durable on each replica; else empty."""
+    """Maps each replica's id to the highest log index that the replica is known to have stored
+    durably. The map is empty unless this replica is the leader.
+    """
     log_bytes: int
     fresh_at: int = 0
     """On a follower: the latest time as of which its data is known to be up to date, or 0 if no

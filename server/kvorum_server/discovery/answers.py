@@ -2,8 +2,11 @@
 
 A node is authoritative only for its own zones. It returns REFUSED for other zones and for zone
 transfers (AXFR), and never recurses. Records reflect the node's current view of the cluster, so
-their TTL is short (``TTL_SECONDS``). A node without a reliable view returns SERVFAIL, as it does
-for an unknown leader, so that most resolvers try the next server.
+their TTL is short (``TTL_SECONDS``).
+
+A node returns SERVFAIL if it has no reliable view of the cluster. The name ``leader.<zone>``
+resolves to the leader's address, and also gets SERVFAIL if the node knows no healthy leader. After
+SERVFAIL, most resolvers try the next server.
 """
 
 import struct

@@ -67,13 +67,11 @@ class ZoneView:
 
 
 class Records:
-    """The DNS records of one zone, built from the members and the leader in a ``ZoneView``.
-
-    They are sent often, so each is encoded once, as the bytes that follow its name in a message.
-    """
+    """The records of one DNS zone, built from the cluster's member list and leader in `view`."""
 
     def __init__(self, zone: Name, view: ZoneView) -> None:
         self._zone = zone
+        # Records are sent often, so they are stored in DNS wire format, without the name field.
         self._by_name: dict[Name, dict[RdataType, list[bytes]]] = {zone: {}}
         self.leader = self.name("leader")
         self.targets: list[bytes] = []

@@ -139,11 +139,10 @@ def join_or_bootstrap(
 
 
 async def find_nodes(text: str) -> dict[str, str]:
-    """Return each node's address by name from the SRV records, or raise DiscoveryIncomplete.
+    """Look up the DNS SRV name `text`, and return a map from node name to ``host:port``. Raise
+    DiscoveryIncomplete if the lookup fails.
 
-    With the system resolver, host names are kept, because they outlive IP addresses. With an
-    explicit DNS server, IP addresses are used, because other nodes may be unable to resolve its
-    names.
+    Each host is an IP address if `text` specifies a DNS server, and a host name otherwise.
     """
     service = discovery_name(text)
     answer = await look_up(service)
@@ -153,6 +152,8 @@ async def find_nodes(text: str) -> dict[str, str]:
     for record in answer.records:
         name = record.target.partition(".")[0]
         port = record.address.rpartition(":")[2]
+        # Prefer the host name, which stays valid if the node's IP address changes. But if a
+        # specific DNS server was queried, other nodes may be unable to resolve that name.
         address = record.address if service.server else f"{record.target}:{port}"
         addresses[name] = min(address, addresses.get(name, address))
     return addresses

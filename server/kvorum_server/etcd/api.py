@@ -158,7 +158,11 @@ class EtcdApi:
     async def _serve_endless(
         self, name: str, method: EtcdMethod, context: Context
     ) -> Failure | None:
-        """Serve a call until it ends, the node stops or the caller's credentials become invalid."""
+        """Run the handler of a gRPC call that may last indefinitely, such as a watch.
+
+        Return None if the handler finishes. If the node stops or the client's credentials become
+        invalid, cancel the handler and return the error for the client.
+        """
         caller, identity = context.exchange.caller, context.requester.identity
         try:
             serve = partial(method.serve, context)

@@ -28,10 +28,11 @@ TXN: Final = whole_result("txn")
 
 
 class Binding:
-    """Holds the objects needed to serve one user's calls of one gRPC method on one connection.
+    """The state that calls share if they have the same connection, user and gRPC method.
 
-    `requester` identifies the user and the connection. `open_task` creates the handler for a call
-    that needs its own asyncio task, such as a read of a key range.
+    `requester` identifies the user and the connection. `keyspace` converts between etcd keys and
+    stored keys. `open_task` creates the handler for a call that needs its own asyncio task, such as
+    a read of a key range.
     """
 
     def __init__(
@@ -171,7 +172,11 @@ class WriteCall(DirectWrite):
 
 
 def _has_small_result(branch: Sequence[etcd.RequestOp]) -> bool:
-    """Return whether the txn `branch` returns at most one item, and reads no past revision."""
+    """Return whether the operations in `branch` are certain to return at most one key-value pair in
+    total. `branch` is the success or failure list of an etcd transaction.
+
+    Always return False if `branch` contains a nested transaction or a read at a past revision.
+    """
     items = 0
     for operation in branch:
         kind = operation.WhichOneof("request")

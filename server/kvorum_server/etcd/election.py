@@ -89,7 +89,9 @@ class ElectionService:
 
     async def _follow(self, context: Context, leader: etcd.KeyValue, after: int) -> etcd.KeyValue:
         """Send the client each new value of the election leader's key, starting after the revision
-        `after`. Return the key's last state once the key is deleted or its history is compacted.
+        `after`. Stop when the key is deleted or the next events have been compacted.
+
+        Return the last key-value pair that was sent, or `leader` if none was sent.
         """
         while events := await self._queues.next_events(context, leader.key, b"", after):
             for event in events:

@@ -12,7 +12,7 @@ from kvorum_server.transport.status import Status
 INVALID_MANAGEMENT: Final = etcd_failure(Status.INVALID_ARGUMENT, "invalid auth management")
 
 SMALLEST_KEY: Final = b"\x00"
-"""The start of a range of all keys in etcd's API."""
+"""The smallest key that etcd allows. A range that covers all keys starts at this key."""
 ACCESS_OF_TYPES: Final = {
     etcd.Permission.READ: (True, False),
     etcd.Permission.WRITE: (False, True),

@@ -34,12 +34,13 @@ class _MustRestart(Exception):
 
 
 class Reservation:
-    """Reserves memory while one range response is built. Call :meth:`close` before sending the
-    response.
+    """Reserves memory while the response to one range read is built. Call :meth:`grow` as the
+    response grows, and :meth:`close` before sending it.
 
-    `can_restart` selects what happens to a large response if the client's connection has too much
-    unsent data. If true, :meth:`grow` raises ``_MustRestart``, and the caller must repeat the read
-    later. If false, :meth:`grow` waits for the connection, and raises Busy on timeout.
+    To limit memory use, a large response is built only if the client's connection has space in its
+    send buffer. If there is no space and `can_restart` is true, :meth:`grow` raises
+    ``_MustRestart``, and the caller must repeat the read later. If `can_restart` is false,
+    :meth:`grow` waits for space, and raises Busy on timeout.
     """
 
     def __init__(self, reader: "RangeReader", context: Context, *, can_restart: bool) -> None:
@@ -60,8 +61,8 @@ class Reservation:
         return not self._has_slot and self._reader.medium_reads.locked()
 
     async def acquire(self) -> None:
-        """Wait for one of the node's limited slots for range reads of more than one page. Do
-        nothing if this response already has a slot.
+        """Acquire the semaphore that limits the node's concurrent multi-page range reads. Do
+        nothing if this ``Reservation`` already holds the semaphore.
         """
         if not self._has_slot:
             await self._reader.medium_reads.acquire()
@@ -181,11 +182,11 @@ class RangeReader:
         return response
 
     async def fill_from_history(self, context: Context, reads: Sequence[MissingRead]) -> None:
-        """Complete the response of a txn that has already run, by fetching the keys that are
-        missing from its range results.
+        """Complete the response of an etcd transaction that has already run, by fetching the
+        results of the range reads in `reads`.
 
-        `reads` lists the txn's incomplete range reads. A read is incomplete if its result was too
-        large or if it requested a past revision.
+        A transaction leaves two kinds of reads to this method: reads with a large result, and reads
+        at a past revision.
         """
         with closing(Reservation(self, context, can_restart=False)) as reservation:
             await reservation.start()

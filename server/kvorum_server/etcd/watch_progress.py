@@ -48,11 +48,12 @@ class ProgressRequests:
         self._retry_seconds = RETRY_SECONDS_MIN
 
     def add(self) -> None:
-        """Register a progress request from the client, and query the progress of the stream's
-        watches unless a query is already pending.
+        """Handle a client's progress request, which asks up to which revision the watches on this
+        stream have sent their events. The response may be sent later.
         """
         self._count = min(self._count + 1, RESPONSES_MAX)
         self._revision_min = self._keyspace.revision
+        # A poll of the watches that is already running or scheduled also serves this request.
         if not self._awaited and self._retry is None:
             self._poll()
 

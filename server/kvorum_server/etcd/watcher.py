@@ -134,9 +134,8 @@ class Watcher:
         self._is_admitted = False
         """Whether this watch may send events without checking for space in the send buffer.
 
-        Once a large response has passed that check, the events that immediately follow are exempt.
-        The exemption ends at the watch's next progress update, so it covers a bounded number of
-        events.
+        Set when the watch sends more than ``SMALL_REPLY_BYTES`` of events at once. Cleared by the
+        next call of :meth:`_advanced`, so only a bounded number of events skip the check.
         """
         self._quiet_ticks = 0
         self._is_progress_due = False
@@ -191,9 +190,8 @@ class Watcher:
     # --- Subscriber ---
 
     def can_accept(self, size: int) -> bool:
-        """Return True: this watch accepts any batch of events into its buffer. The stream's
-        capacity is checked later, when a response is ready to send.
-        """
+        """Return True, because this watch accepts a batch of events of any size."""
+        # `_flush` checks for space in the gRPC stream's send buffer when a response is ready.
         return True
 
     def deliver(self, batch: EventBatch) -> None:

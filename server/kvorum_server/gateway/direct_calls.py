@@ -70,10 +70,10 @@ it still counts against the limit on calls in flight.
 
 
 class Requester:
-    """The context for serving one user's key-value API (``kvorum.v1.Store``) calls on one
-    connection.
+    """Represents one user on one client connection.
 
-    It holds the user's identity and the parts of the gateway that serve those calls.
+    It holds the user's identity and the objects that serve the user's requests, such as the node's
+    request limits.
     """
 
     def __init__(
@@ -100,11 +100,11 @@ class Requester:
         self._key = key_of(identity)
 
     def caller(self) -> Caller:
-        """Return the object through which this node forwards the user's requests to the cluster.
+        """Return the ``Caller`` that forwards requests to the cluster as the user
+        ``self.identity``.
 
-        The node runs one embedded kvorum client per user, and the returned ``Caller`` is part of
-        that client. Raise ClientClosed if the client cannot be created because the node is
-        stopping.
+        The ``Caller`` is created on demand. Raise ClientClosed if it does not exist yet and the
+        node is stopping.
         """
         return self.clients.get(self._key, self.identity).caller
 
@@ -215,11 +215,10 @@ class DirectCall(ABC):
     # --- LocalRequest ---
 
     def rejected(self, error: wire.Error) -> None:
-        """Handle `error`, with which this node's replica has rejected the read or write of this
-        gRPC call.
+        """Handle the rejection of this call's request by the local replica.
 
-        A permission error is returned to the gRPC client. After any other error, the read or write
-        is retried, possibly on another node.
+        If `error` is a permission error, return it to the gRPC client. Otherwise retry the request,
+        possibly on another node.
         """
         self._is_local = False
         try:
@@ -354,8 +353,9 @@ class DirectRead(DirectCall):
         self._dispatch(caller, request)
 
     def _respond(self, response: bytes) -> None:
-        """Send the serialized `response` to the gRPC client. If the connection has too much unsent
-        data, discard `response`, and read the key again once the connection can send.
+        """Send `response`, the serialized result of a read, to the gRPC client. If the connection
+        has too much unsent data, discard `response`, and repeat the read once the connection can
+        send.
         """
         call, self._is_local = self._call, False
         if call.is_over or call.can_respond(len(response)):
@@ -401,9 +401,7 @@ class GetCall(DirectRead):
         self._respond(payload_of(result))
 
     def set_result(self, response: Message) -> None:
-        """Send `response` to the gRPC client. It is the result of a ``Get`` that was forwarded to
-        the cluster through the client library.
-        """
+        """Send `response`, the result of a forwarded ``Get`` request, to the gRPC client."""
         self._respond(response.SerializeToString())
 
 
@@ -424,10 +422,10 @@ class DirectWrite(DirectCall):
         """
 
     def _write(self, message: bytes, command: wire.Submission) -> None:
-        """Send this gRPC call's write to the cluster. `message` is the serialized gRPC request.
+        """Send the write `command` to the cluster. The caller must already have added `command` to
+        ``self._batch``, as its only element.
 
-        The write is sent as ``self._batch``, a list of commands. The caller must already have added
-        `command` to that list as its only element.
+        `message` is the serialized gRPC request. Only its size is used.
         """
         self._size_bytes = len(message)
         if self._requester.origin:

@@ -2,7 +2,10 @@
 
 Such callers connect to any node, through a load balancer, from a browser, or from a language
 without a client library. The node routes and retries their requests with the regular client
-library. It reaches its own replicas in memory, and other nodes over one stream per user.
+library.
+
+Requests for the node's own replicas stay inside the process. Requests for another node are sent
+over one stream per user account.
 """
 
 import contextlib
@@ -97,8 +100,8 @@ class Gateway:
         has_tls = bool(node.config.tls_certificate)
         names = Names(node=node.config.name if has_tls else "")
         self._own_caller = RemoteCaller(self._address, has_tls, names)
-        """The address and TLS identity that the gateway presents when it sends requests to this
-        node.
+        """This node's own address and TLS identity. They identify the sender of the in-process
+        requests that this node makes to itself.
         """
         self._local = LocalRequests(node.manager, node.clients, node.sessions, self._own_caller)
         self._limits = Limits(node.config)

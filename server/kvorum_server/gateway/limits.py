@@ -31,8 +31,8 @@ class StreamLimit:
 
     @contextlib.contextmanager
     def hold(self, connection: str, identity: Identity | None, count: int = 1) -> Iterator[None]:
-        """Reserve capacity for `count` streams during a ``with`` block. Raise Busy if that would
-        exceed the limit of `connection`, of the user `identity`, or of the node.
+        """Count `count` streaming calls, such as watches or scans, as open during a ``with`` block.
+        Raise Busy if that would exceed the per-connection, per-user or per-node limit.
         """
         user = 0 if identity is None else identity.number
         self._check("this connection", self._connection, self._shares.held(connection) + count)

@@ -80,7 +80,9 @@ class NodeClient(AsyncClient):
         super().__init__(address, tracing=False)
         self.caller = self._caller
         self.user = user
-        """The user for which ``dial`` issues tokens."""
+        """The user on whose behalf this client sends requests. Each new connection authenticates as
+        this user.
+        """
 
     @staticmethod
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:

@@ -14,7 +14,9 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 CREDENTIALS_CHECK_SECONDS = 1.0
 
 Interrupt: TypeAlias = Callable[[Error | None], None]
-"""Ends a call with an authorization error, or with None because the node is stopping."""
+"""The type of a callback that ends a running call. Its argument is the authorization error, or None
+if the call ends because the node is stopping.
+"""
 
 
 class Interrupted(Exception):

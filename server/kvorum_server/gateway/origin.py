@@ -1,7 +1,8 @@
-"""The address of the caller on whose behalf the current task sends requests.
+"""The address of the remote client on whose behalf the current task sends requests.
 
-All callers of one user share a client, so the address travels with each request and not with the
-connection. The node that serves the request writes the address to its audit log.
+A node forwards the requests of all clients that are logged in as the same user over shared
+connections. Each forwarded request therefore includes the address of the original client. The node
+that serves the request writes that address to its audit log.
 """
 
 import contextlib

@@ -15,15 +15,14 @@ from kvorum_server.auth.subjects import subject_of
 from kvorum_server.gateway.key_browser import READ_SECONDS, encode, preview
 from kvorum_server.gateway.overview import Json
 
+# Keep the type names of each page in alphabetical order. Stored keys start with the type name, and
+# pagination relies on key order.
 KINDS = {
     "locks": ("lock", "read_write_lock", "semaphore"),
     "elections": ("election",),
     "queues": ("queue",),
 }
-"""Maps the name of a dashboard page to the kinds of locks, elections or queues that it lists.
-
-Each tuple must be sorted, because pagination follows the stored keys, which start with the kind.
-"""
+"""Maps the name of a dashboard page to the object types that the page lists."""
 NAMES_MAX = 20
 ENTRIES_MAX = 10
 """The maximum number of clients or jobs that the dashboard lists for one lock, election or queue.
@@ -34,8 +33,8 @@ async def list_recipes(client: AsyncClient, view: str, name: bytes, after: bytes
     """Return a page of the locks, elections or queues that are in use. The `view` argument selects
     which: ``"locks"``, ``"elections"`` or ``"queues"``.
 
-    If `name` is not empty, return only objects with that name. `after` is empty for the first page,
-    and otherwise the decoded ``next_base64`` of the previous page.
+    If `name` is not empty, return only objects with that name. Pass an empty `after` for the first
+    page. For the next page, decode the result's ``next_base64`` field and pass it as `after`.
     """
     found: list[tuple[str, RecipeKey]] = []
     for kind in KINDS[view]:

@@ -31,8 +31,8 @@ Even with one more item of 1.5 MiB, it stays below the 4 MiB that most clients a
 PAGE_BYTES = 1 << 20
 PAGES_PER_CONNECTION = 8
 PAGES_PER_NODE = 16
-"""The maximum number of result pages that a node reads concurrently for scans of the same
-partitions.
+"""The maximum number of scan result pages that a node reads concurrently. The limit applies
+separately to each set of partitions that is being scanned.
 
 This bounds memory use, because the limit on buffered replies does not count a page that is still
 being read.

@@ -49,8 +49,8 @@ class EventBatch:
         self.last_count = sum(event.item.mod_revision == self.last_revision for event in events)
         """The number of events in this batch whose revision is ``last_revision``."""
         self.parts: dict[int, tuple[EventBatch, EventBatch]] = {}
-        """Cached results of ``EventEncoder.split``. Maps n to two batches: the first n of these
-        watch events, and the remaining ones.
+        """Cached results of ``EventEncoder.split``. Maps n to a pair of batches, which hold
+        ``self.events[:n]`` and ``self.events[n:]``.
         """
 
 

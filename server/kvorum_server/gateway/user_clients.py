@@ -79,8 +79,8 @@ class UserClients:
             self._release(client.caller)
 
     def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
-        """Keep a cached client open until `task` has ended, even if the client is idle. To select
-        the client, pass its ``caller`` attribute as `caller`.
+        """Prevent this cache from closing a ``NodeClient`` as idle until `task` has ended. `caller`
+        must be that client's ``caller`` attribute.
         """
         self._in_use[caller] += 1
         task.add_done_callback(lambda _: self._release(caller))

@@ -18,9 +18,15 @@ from kvorum_server.transport.http2.plain_call import PlainCall
 from kvorum_server.transport.status import Status
 
 PART_BYTES: Final = 64 << 10
-"""How much is read or encoded at a time, and how much a stream may queue before it must wait."""
+"""The size of the chunks in which HTTP request bodies are read and responses are written.
+
+It is also the flow control threshold: a streaming response with more unsent bytes than this waits
+for the client to read them.
+"""
 TRANSFER_SECONDS: Final = 30.0
-"""The time for a client to send a request, or to read a part of the response to a finished call."""
+"""The timeout for receiving an HTTP request body, and for each wait to send the remaining response
+data after a call has produced its result.
+"""
 STALL_SECONDS: Final = 5.0
 """How long a client may take to read one response message before it is disconnected.
 
@@ -45,10 +51,10 @@ HTTP_STATUSES: Final[Mapping[Status, HTTPStatus]] = {
 
 
 class SharedBuffers:
-    """Limits the memory and the encoding work of all API calls that a node serves over HTTP.
+    """Limits the total memory that a node's HTTP API calls use for buffers.
 
-    Above a quarter of `bytes_max`, large streamed messages wait, because encoding them needs more
-    memory. Above `bytes_max`, calls are aborted.
+    If the total exceeds a quarter of `bytes_max`, streaming calls wait before they send large
+    messages. If the total exceeds `bytes_max`, some calls are aborted (see :meth:`resize`).
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -67,6 +73,7 @@ class SharedBuffers:
             old_bytes = 0
         if new_bytes > old_bytes:
             self.budget.grow(call, new_bytes - old_bytes, asyncio.get_running_loop().time())
+        # Large messages wait well below the limit, because encoding them needs additional memory.
         if self.budget.used_bytes > self.budget.bytes_max // 4:
             self.has_capacity.clear()
         else:

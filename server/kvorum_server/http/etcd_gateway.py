@@ -91,13 +91,16 @@ PATHS: Final[Mapping[str, str]] = {
 KEEP_ALIVE: Final = PATHS["lease/keepalive"]
 
 JSON_OVERHEAD_BYTES: Final = 64 << 10
-"""The allowance for field names and whitespace in one request."""
+"""The number of bytes added to the size limit of a JSON request, to allow for field names and
+whitespace.
+"""
 
 
 class JsonGateway:
-    """Serves etcd's API as JSON over HTTP, and checks the client's permissions for each request.
+    """Serves etcd's API as JSON over HTTP, and authorizes each request.
 
-    `checks` returns the node's readiness checks, and `hosts` the host names that browsers may use.
+    `checks` returns the readiness results that ``/health`` reports. `hosts` returns the host names
+    that are allowed in the Host header of a browser's request.
     """
 
     def __init__(
