@@ -107,8 +107,8 @@ class Session:
         row). The sequence number is 0 if the row holds no results.
         """
         self.fresh: list[int] = []
-        """The sequence numbers of this session's commands that got a result in the Raft log entry
-        being applied.
+        """The sequence numbers of this session's newly cached results, which are not yet written to
+        storage.
         """
 
     def acknowledge(self, below: int) -> None:
@@ -175,10 +175,8 @@ class SessionTable:
         self._index = 0
         self._stamp = 0
         self.user = 0
-        """The id of the user whose command is being applied.
-
-        It is 0 if the command has no user, for example because auth is disabled. Such a command may
-        use every session.
+        """The id of the user whose command is being applied. It is 0 if the command has no user,
+        for example because auth is disabled.
         """
         self._touched: dict[int, Session] = {}
         self._sessions: OrderedDict[int, Session] = self._load()
@@ -292,6 +290,8 @@ class SessionTable:
         self._touched = {}
 
     def _may_use(self, session: Session) -> bool:
+        # A user may not use a session that another user owns. A command without a user may use any
+        # session.
         return self.user == 0 or session.owner in (0, self.user)
 
     def _is_expired(self, session: Session) -> bool:

@@ -43,11 +43,11 @@ from kvorum_server.types import GroupId
 
 @dataclass(slots=True)
 class InDoubt:
-    """Tracks the queries that find out whether a three-phase transaction has committed.
+    """Tracks a three-phase transaction whose outcome this Raft group does not know.
 
-    The queries start when `group`, one of the transaction's Raft groups, reports that it has no
-    record of the transaction. That group may have deleted its record after either a commit or an
-    abort. The transaction is aborted if no other group reports a commit.
+    `group` is a participating Raft group that has no record of the transaction, because it deleted
+    the record after either a commit or an abort. To find out which, this group asks the remaining
+    participants. If none of them reports a commit, this group aborts the transaction.
     """
 
     group: GroupId
@@ -58,10 +58,10 @@ class InDoubt:
     """
 
     def conclusion(self, phase: Phase) -> Submission | None:
-        """Return a command that aborts the transaction, if all queried Raft groups have replied
-        that they know of no commit. Otherwise return None.
+        """Return a command that aborts the transaction, once the remaining participants have all
+        confirmed that they did not commit it. Until then, return None.
 
-        `phase` is the transaction's stored state.
+        `phase` only supplies the transaction's id.
         """
         if self.pending:
             return None
@@ -84,10 +84,8 @@ class Phases:
         self._prefix = table_prefix(space, Table.PHASE)
         self._phases = self._load()
         self._in_doubt: dict[bytes, InDoubt] = {}
-        """The transactions whose outcome the leader is querying, by transaction id.
-
-        A transaction is added if this group has pre-committed it but another group has no record of
-        it.
+        """The transactions whose outcome this Raft group's leader is requesting from the other
+        participating groups, by transaction id.
         """
 
     def __contains__(self, number: bytes) -> bool:
@@ -156,12 +154,16 @@ class Phases:
     def deferred_requests(
         self, log_time: int, in_flight: Container[bytes], level: int, queue: LockQueue
     ) -> Iterator[DeferredRequest]:
-        """Yield the requests that commit or abort abandoned three-phase transactions. A transaction
-        counts as abandoned when its client has made no progress for too long.
+        """Yield the requests to send to the participating Raft groups in order to finish stalled
+        three-phase transactions.
+
+        A transaction is stalled if it has stayed in the same phase for ``transaction_patience_ms``.
         """
         for number, phase in self._phases.items():
             if log_time - phase.since < self._patience_ms:
                 continue
+            # A group that has not pre-committed may abort on its own. After its pre-commit, the
+            # outcome depends on the other participants.
             if not phase.confirmed:
                 if number not in in_flight and not queue.is_reserved(ticket_of(number), log_time):
                     drop = Submission(drop=Drop(transaction=phase.transaction))

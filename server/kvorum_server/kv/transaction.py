@@ -152,8 +152,8 @@ class Transactions:
         Raise Rejection if a key that was read has changed (CONFLICT), if a key is locked (LOCKED),
         or if an increment fails.
 
-        The command must belong to a client session, which returns the cached result for a retry. A
-        retry therefore cannot prepare a finished transaction again.
+        The client must send `prepare` in a session, which filters out duplicate requests. Otherwise
+        a late duplicate could prepare a finished transaction again.
         """
         identity = prepare.transaction
         if identity.primary == self._group and not prepare.participants:
@@ -414,11 +414,13 @@ class Transactions:
     def _outcome_without_record(self, identity: TransactionId) -> TransactionOutcome:
         """Determine the outcome of a transaction for which no commit or abort is stored.
 
-        * If its deadline is more than ``transaction_ms_max`` from now, the deadline is invalid.
-          Store an abort and return ABORTED.
-        * Otherwise return PENDING until the deadline, and ABORTED after it.
-        * Return FORGOTTEN once the deadline is more than ``transaction_outcome_retention_ms`` in
-          the past, because the record of a commit may have been deleted by then.
+        The result depends on the transaction's deadline. The first matching case applies:
+
+        * More than ``transaction_ms_max`` in the future, which is invalid: store an abort and
+          return ABORTED.
+        * Not passed yet: return PENDING.
+        * At most ``transaction_outcome_retention_ms`` in the past: return ABORTED.
+        * Older: return FORGOTTEN, because the record of a commit may have been deleted.
         """
         if self._deadline_is_too_far(identity):
             # The deadline becomes valid as time passes. The stored abort prevents a commit then.

@@ -17,7 +17,10 @@ from kvorum_server.kv.rows import SUMMARY
 from kvorum_server.kv.scan import Budget
 
 COMPLETE_GETS_LEVEL = 5
-"""From this feature level on, a txn is rejected if a single-key read does not fit its response."""
+"""The cluster feature level (the version of the replicated behavior) from which a txn is rejected
+if one of its single-key reads would exceed the size limits of the txn's response. At lower levels,
+that read returns no item.
+"""
 
 _INTEGER_RELATIONS: dict[int, Callable[[int, int], bool]] = {
     Compare.Relation.EQUAL: operator.eq,
@@ -48,10 +51,13 @@ class TxnExecution:
     """Executes one Txn command: evaluates its compares, then runs its success or failure operations
     atomically.
 
-    Limits apply to the txn as a whole: ``range_keys_max`` bounds the keys compared and deleted, and
-    the page limits bound the items and bytes returned. A range that exceeds the remaining budget
-    returns a continuation key, as it does outside a txn. An operation that cannot be paginated is
-    rejected.
+    All compares and operations share these limits:
+
+    * ``range_keys_max`` limits the keys that are compared or deleted.
+    * ``scan_page_keys_max`` and ``scan_page_bytes_max`` limit the returned items.
+
+    A range read that reaches a limit returns a partial result and a key to continue from. If an
+    operation exceeds a limit and cannot return a partial result, the whole txn is rejected.
     """
 
     __slots__ = ("_budget", "_has_unnamed_keys", "_level", "_operations", "_versions")
@@ -78,10 +84,10 @@ class TxnExecution:
             raise
 
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
-        """Run the success or the failure branch of the etcd-style `txn`, and store the results of
-        its operations in `result`. Each operation sees the writes of earlier ones.
+        """Run the success operations of `txn` if ``path.succeeded`` is true, or else its failure
+        operations. Store their results in `result`.
 
-        The caller has already evaluated the compares, and passes the chosen branch in `path`.
+        Each operation sees the writes of earlier ones.
         """
         answer = result.txn
         answer.succeeded = path.succeeded

@@ -24,12 +24,14 @@ from kvorum_server.kv.watch_index import WatchIndex
 NO_POSITION: Position = (REVISION_MAX + 1, 0)
 
 EFFORT_BYTES = 256
-"""The number of delivered bytes that count as much as one event toward the work limit of
-``GroupWatches.advance``.
+"""The number of bytes of queued events that cost one unit of work. ``GroupWatches.advance`` counts
+these units to limit how long one call runs.
 """
 
 JOINED_BYTES_MAX = 512 * 1024
-"""Maximum size of a batch of events for one watch."""
+"""The maximum number of bytes of events that are joined into one message to a watch. A larger event
+gets its own message.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +53,9 @@ class GroupWatch:
     number: int
     watch_filter: WatchFilter
     position: Position
-    """Where a paused watch resumes. While it is active, its ``WatchGroup`` has the position."""
+    """The next event that a paused watch needs, as (revision, index within the revision). This
+    attribute is not updated while the watch is active.
+    """
     began_at: Position = (0, 0)
     """The position of the next future event at the time this watch was created, as (revision, index
     within the revision). It is (0, 0) if the client gave a start revision.
@@ -114,8 +118,8 @@ class WatchGroup:
         self._queued: list[Subscribers] = []
 
     def add(self, watch: GroupWatch) -> None:
-        """Add `watch` to this set of watches, which all need the same event next. The caller must
-        ensure that `watch` needs that event next too.
+        """Add `watch` to this set of watches. The caller must ensure that `watch` has reached
+        ``self.position`` in the event history.
         """
         watch_filter = watch.watch_filter
         subscribers = self._subscribers.get(watch_filter)
@@ -139,7 +143,7 @@ class WatchGroup:
         self.count -= 1
 
     def watches(self) -> list[GroupWatch]:
-        """Return all watches in this watch group."""
+        """Return a new list of the watches that this object holds."""
         return [
             watch for subscribers in self._subscribers.values() for watch in subscribers.watches
         ]
@@ -283,12 +287,12 @@ class GroupWatches:
         return ended
 
     def advance(self, changes: Changes, effort: int) -> int:
-        """Queue the events from the history `changes` that the watches have not received yet.
-        Collect them with ``take_queued``.
+        """Read events from `changes`, and queue them for the active watches that still need them.
+        The caller collects the queued events with ``take_queued``.
 
-        `effort` is the amount of work allowed. Each event that is read or queued uses some of it.
-        Return the amount that is left. If none is left, the next call continues with the next
-        event.
+        `effort` is a work budget, in which reading one event costs 1 and queuing it costs extra.
+        Stop when the budget is used up; the next call continues from there. Return the remaining
+        budget.
         """
         # Spend half of the effort on the watches that are furthest ahead, so that a slow catch-up
         # never delays them. Spend the rest on those furthest behind. When they reach the position
@@ -328,16 +332,19 @@ class GroupWatches:
         return effort
 
     def _next_position(self, watch_group: WatchGroup) -> Position:
-        """Return the next position in the event history at which other active watches are waiting,
-        searching forward from ``watch_group.position``. Return ``NO_POSITION`` if there is none.
+        """Return the lowest event history position among the active watches that are not behind
+        ``watch_group.position``, or ``NO_POSITION`` if there is none.
+
+        The watches in `watch_group` do not count: the caller must already have removed that set
+        from ``self._watch_groups``.
         """
         ahead = bisect_left(self._positions, watch_group.position)
         return self._positions[ahead] if ahead < len(self._positions) else NO_POSITION
 
     def _gather(self, watch_group: WatchGroup, position: Position) -> WatchGroup:
-        """Advance the set of watches `watch_group` to `position` in the event history. Return one
-        set that holds these watches and all other active watches between the old and the new
-        position, inclusive.
+        """Advance the set of watches `watch_group` to `position` in the event history, and merge it
+        with every other set that it reaches or passes. Return the merged set, which is at
+        `position`.
 
         The caller must already have queued the events before `position` for all these watches.
         """

@@ -24,7 +24,9 @@ from kvorum_server.replica.replica import Replica
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
 HAND_OVER_TICKS = 8
-"""Minimum interval between two leader transfers from one node."""
+"""The minimum number of ticks that this node waits after handing over one leadership for load
+balancing, before it hands over another.
+"""
 
 DOUBLINGS_MAX = 6
 """The maximum number of times that the delay before a leadership transfer is doubled. The delay

@@ -157,12 +157,14 @@ class Checkpoints:
         """Record in the write-ahead log that the applied state is now flushed to disk, then compact
         the Raft logs.
 
-        `noted` maps each Raft group to its replica's storage id and applied index at the start of
-        the flush. A replica is skipped if it has since been removed, lost its data or installed a
-        snapshot.
+        `noted` maps each Raft group to its replica's (storage key prefix, applied index) at the
+        start of the flush.
         """
         self._wanted = False
         self.finished += 1
+        # The noted index is invalid if the replica has since been removed, lost its data or
+        # installed a snapshot. Such a replica is left out of the record, and its log is not
+        # compacted.
         saved = [
             (replica, index)
             for group, (space, index) in noted.items()

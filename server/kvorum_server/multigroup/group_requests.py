@@ -36,7 +36,9 @@ if TYPE_CHECKING:
     from kvorum_server.replica.replica import Replica
 
 HOPS_MAX = 3
-"""Maximum number of nodes that one call is sent to."""
+"""The maximum number of nodes that are tried, one after another, to deliver one request to a Raft
+group's leader.
+"""
 
 RETRY_TICKS_MIN = 20
 """The minimum number of ticks before an unanswered request to another Raft group is sent again. If
@@ -109,7 +111,9 @@ class GroupRequests:
         self._leaders: dict[GroupId, NodeId] = {}
         """The node that last responded as the leader of each group."""
         self._served: dict[int, tuple[NodeId, int]] = {}
-        """Incoming calls in progress: (calling node, its call number) by local request id."""
+        """The requests for Raft group leaders that this node has received and not yet answered.
+        Maps this node's id for each request to (sending node, the sender's id for the request).
+        """
         self._own: list[Envelope] = []
         self._deferred_requests: dict[bytes, int] = {}
         """The retry timers of the requests that finish cross-partition transactions. Maps the name
@@ -153,11 +157,11 @@ class GroupRequests:
         self._send(self._last_number, call, self._leader_of(group), outbox)
 
     def run_deferred_requests(self, replica: "Replica", outbox: Outbox) -> None:
-        """Send the requests that a partition needs to finish its cross-partition transactions, such
-        as a query for a transaction's outcome. `replica` must be the leader of that partition.
+        """Send the requests that finish a partition's cross-partition transactions, such as a query
+        for a transaction's outcome. `replica` must be the leader of that partition.
 
-        The requests come from ``StateMachine.deferred_requests`` and go to the participants of
-        each transaction. Call this method regularly, because it also retries unanswered requests.
+        The requests come from ``StateMachine.deferred_requests`` and go to the participants of each
+        transaction. Call this method regularly, because it also retries unanswered requests.
         """
 
         # An unfinished transaction holds locks that clients may be waiting for, so its request is
@@ -249,12 +253,11 @@ class GroupRequests:
         self._send(response.number, call, target, outbox)
 
     def _adapt_retry_interval(self, delay_ticks: int) -> None:
-        """Set the retry interval for requests to Raft group leaders to twice `delay_ticks`, the
-        response time of the latest request.
-
-        One call lowers the interval by at most one tick. The interval always stays between
-        ``RETRY_TICKS_MIN`` and ``CALL_TIMEOUT_TICKS``.
+        """Adjust the retry interval for requests to Raft group leaders, after a response that took
+        `delay_ticks` ticks.
         """
+        # Aim for twice the response time. The interval rises immediately, but falls by at most one
+        # tick per response.
         wanted = max(RETRY_TICKS_MIN, 2 * delay_ticks, self._retry_ticks - 1)
         self._retry_ticks = min(wanted, CALL_TIMEOUT_TICKS)
 
@@ -294,8 +297,9 @@ class GroupRequests:
         return bool(self._own)
 
     def send_responses(self, outbox: Outbox) -> None:
-        """Move the replies to other nodes' commands out of ``outbox.replies``, and queue each
-        result as a GroupAnswer message to the requesting node.
+        """Send a GroupAnswer message for each node-generated command whose result is in
+        ``outbox.replies``, and remove those results from there. Each message goes to the node that
+        sent the command.
         """
         for connection, group in [place for place in outbox.replies if place[0] == NODES]:
             reply = outbox.replies.pop((connection, group))

@@ -83,8 +83,10 @@ class SecretSource(Protocol):
 
 
 class MembershipManager:
-    """Carries out one node's part in adding and removing cluster members and the replicas of Raft
-    groups. ``peers`` is the set of connected nodes.
+    """Changes the members of the Raft groups that this node leads to match the cluster's metadata.
+    Also deletes this node's replicas that have been removed from their groups.
+
+    `peers` is the set of connected nodes.
     """
 
     def __init__(
@@ -111,8 +113,8 @@ class MembershipManager:
         stored address is kept.
         """
         self.backup_records: Sequence[RecordBackup] = ()
-        """Commands that record the times of backups in the cluster's metadata. ``tick`` sends them
-        when it next checks all groups, and then clears this attribute.
+        """Unsent commands that store the times of backups in the cluster's metadata. ``tick``
+        periodically sends them to the leader of the metadata group and clears this attribute.
         """
         self._ticks = self._checked_at = 0
         self._seen_catalog = 0

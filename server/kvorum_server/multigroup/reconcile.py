@@ -136,8 +136,8 @@ def _with_voters(
     configuration or the reason why the change must wait. The Step is empty if no change is needed.
 
     `seats` is the desired membership. Learners that should be voters are promoted once they are in
-    `caught_up`. Voters that are no longer wanted are removed, unless their successor is still
-    catching up or fewer than `voters_min` voters would remain.
+    `caught_up`. An unwanted voter is removed, unless the learner that replaces it is still catching
+    up or fewer than `voters_min` voters would remain.
     """
 
     def seat_of(replica: ReplicaId) -> Seat | None:

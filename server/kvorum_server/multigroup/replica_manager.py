@@ -155,10 +155,10 @@ class ReplicaManager:
         self._membership.address = address
 
     def record_backups(self, records: Sequence[RecordBackup]) -> None:
-        """Queue `records`, the commands that store each partition's last backup time in the
-        cluster's metadata.
+        """Request that the backup times in `records` be stored in the cluster's metadata.
 
-        The commands are sent in the background, up to a few seconds later. They are not retried.
+        The records are sent to the leader of the metadata group in the background, up to a few
+        seconds later. They are not retried.
         """
         self._membership.backup_records = records
 
@@ -203,16 +203,18 @@ class ReplicaManager:
         Return the resulting network and log I/O, which the caller must perform. Messages that
         depend on a log write are withheld until an ``Appended`` event reports it as durable.
 
-        `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` is
-        the same time in seconds on a finer clock, and `waited` is how long the first event was
-        queued; both are used only for metrics. Each call has these steps:
+        `now` is the monotonic time in milliseconds, sampled after the events arrived. `moment` and
+        `waited` are used only for metrics: `moment` is the same time in fractional seconds, and
+        `waited` is the number of seconds for which the first event was queued.
+
+        Each call has these steps:
 
         1. Handle the events.
         2. Let each replica propose its accepted commands as one log entry.
         3. Collect each replica's Raft messages and write-ahead log records.
         4. Apply the committed, durable entries of all groups. This step alone may be postponed to
            the next call, so that it does not delay the output of step 3.
-        5. Write the resulting changes to the storage engine in one batch.
+        5. Write the state machines' changes, if any, to the storage engine in one batch.
         6. Run queries, deliver watch events, continue snapshot transfers and start a checkpoint if
            one is due.
         """
@@ -566,8 +568,9 @@ class ReplicaManager:
             hand_over(self._activate(replica), self.peers, target)
 
     def _save_log_time(self, outbox: Outbox) -> None:
-        """Propose a no-op entry in every Raft group that has leases, because the node is about to
-        stop. The entry's timestamp lets the leases keep their remaining TTL across a restart.
+        """Store the current time in the log of each of this node's Raft groups that has leases, by
+        proposing a no-op entry. Call this before the node stops, so that a restart does not extend
+        the leases.
         """
         # Leases expire by the group's clock, which is stored only in the timestamps of log entries.
         # After all nodes restart, the clock resumes from the last timestamp in the leader's log. If

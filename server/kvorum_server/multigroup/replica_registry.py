@@ -88,7 +88,9 @@ class ReplicaRegistry:
         self._node_using = node_using
         self._last_transfer = recovered.boot << 32
         self._unwritten: list[Record] = []
-        """Records produced during recovery that are not yet in the write-ahead log."""
+        """Records that are waiting to be appended to the write-ahead log. They are created at
+        startup, and note that a replica has lost its state machine data and must rebuild it.
+        """
         found = recovered.replicas.values()
         named = {replica.space for replica in found if not replica.state_lost}
         spaces = overlay.engine.spaces()
@@ -288,8 +290,8 @@ class ReplicaRegistry:
         """Return an unused space number. A space is the storage key prefix under which one
         replica's data is stored. Numbers are never reused while the node runs.
 
-        The space's data is deleted at the next startup, unless the write-ahead log assigns the
-        space to a replica by then.
+        The caller must record in the write-ahead log which replica uses the space. Otherwise any
+        data written to the space is deleted at the next startup.
         """
         self._last_space += 1
         return self._last_space

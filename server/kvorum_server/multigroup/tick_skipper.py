@@ -38,9 +38,9 @@ class TickSkipper:
         self._group_requests = group_requests
         self._writes = writes
         self._skipped_max = 2 * config.heartbeat_ticks + 1
-        """The maximum number of consecutive ticks that a node may skip if it leads no group. It is
-        one more than the heartbeat interval of an idle group, so a heartbeat normally wakes the
-        node first.
+        """The maximum number of consecutive timer ticks that a node may sleep through if it leads
+        no Raft group. Heartbeats are at most ``2 * heartbeat_ticks`` ticks apart, so a heartbeat
+        normally wakes the node first.
         """
         # Checking all replicas for work after every event would be too slow. They are all checked
         # only when a tick runs. Between ticks, only the replicas that handle an event are checked.
@@ -81,9 +81,8 @@ class TickSkipper:
                 self.check(replica)
 
     def check_consensus(self, replica: Replica) -> None:
-        """Check whether `replica` has Raft work other than heartbeats in the next timer tick, such
-        as an election timeout. If so, mark the node as busy, because an idle node may skip that
-        tick.
+        """Prevent the node from skipping the next timer tick if `replica` has Raft work in that
+        tick, such as an election timeout. Sending heartbeats does not count as work.
         """
         self._is_idle = self._is_idle and _has_no_timer(replica.consensus, 1)
 
@@ -130,7 +129,9 @@ def is_idle(replica: Replica, ticks: int) -> bool:
 
 
 def _has_no_timer(consensus: ConsensusCore, ticks: int) -> bool:
-    """Return whether no timer of `consensus` fires within `ticks` ticks, except for heartbeats."""
+    """Return whether the Raft state `consensus` of one replica has no timed work, such as an
+    election timeout, in the next `ticks` ticks. Sending heartbeats does not count as work.
+    """
     role = consensus.state
     if isinstance(role, Leader):
         return not role.needs_ticks

@@ -61,12 +61,14 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return how far this connection's watches on the Raft group `group` have progressed, as a
-        pair (position, watch id). The pair means that all these watches, up to and including that
-        id, have received every event before that position.
+        """Return the progress of this connection's watches on the Raft group `group`, as (position,
+        watch id).
 
-        A position is a (revision, index within the revision) pair. `end` is the position after the
-        group's newest event.
+        Every watch up to and including that id has received all its events before that position.
+        The result guarantees nothing for watches with higher ids.
+
+        A position is (revision, index within the revision). `end` is the position after the group's
+        newest event; the returned position is at most `end`.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [

@@ -3,7 +3,8 @@
 The objects of a connection refer to each other, so only the garbage collector frees them. Python
 starts a collection after a number of allocated objects, regardless of their size. A TLS connection
 has few objects but about 100 KiB of buffers, so hundreds of closed connections would accumulate.
-Those that were open during an earlier collection would remain for hours.
+A connection that survives a collection moves to an older generation, which Python collects less
+often. Its memory could then remain allocated for hours after it has closed.
 """
 
 import gc
@@ -16,16 +17,15 @@ collector.
 """
 
 SECONDS_PER_CONNECTION = 0.00025
-"""The CPU seconds that may be spent on garbage collection for each closed connection. For example,
-after a collection that took 25 ms, the next one waits until 100 more connections have closed. This
-costs less per connection than a TLS handshake.
+"""The CPU time, in seconds, that the garbage collector may use per closed connection to free its
+memory. The value is lower than the CPU time of a TLS handshake.
 """
 
 
 class CycleCollector:
-    """Runs a full garbage collection after enough connections have closed.
+    """Frees the memory of closed connections by running a full garbage collection from time to
+    time. Reference counting cannot free a connection, because its objects form cycles.
 
-    A collection pauses the node for longer if the heap is large, so it is then run less often.
     `cpu_time` returns the CPU seconds that the calling thread has used.
     """
 
@@ -44,5 +44,7 @@ class CycleCollector:
             return
         started_at = self._cpu_time()
         gc.collect()
+        # A larger heap makes a collection pause the node for longer, so collect less often. For
+        # example, after a collection that took 25 ms, wait for 100 more connections to close.
         affordable_after = round((self._cpu_time() - started_at) / SECONDS_PER_CONNECTION)
         self._due_at = closed_connections + max(CONNECTIONS_MIN, affordable_after)

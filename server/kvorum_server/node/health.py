@@ -14,7 +14,9 @@ failover does not remove it from a load balancer.
 """
 
 CAUGHT_UP_SECONDS = 2.0
-"""A replica has caught up when it is at most this far behind its leader."""
+"""The replication lag, in seconds, up to which a follower counts as caught up. The lag is the time
+since the oldest unapplied entry was committed. A node with long election timeouts allows more lag.
+"""
 
 BEHIND_SECONDS = 60.0
 """A replica that has caught up may lag for this long before it fails readiness, so that a burst of
@@ -22,8 +24,8 @@ writes does not remove its node from a load balancer.
 """
 
 LEADERLESS_SECONDS = 60.0
-"""The seconds for which a lagging replica that has no leader keeps its node from being ready. After
-this time, the node can become ready although the replica has not caught up.
+"""The number of seconds that the readiness probe waits for a lagging replica that has no leader.
+After this time, the probe ignores the replica's lag.
 """
 
 
@@ -63,10 +65,10 @@ class CatchUp:
 
 
 class Health:
-    """The readiness of a node, updated several times per second.
+    """Tracks whether a node is ready to serve clients. The node calls :meth:`update` periodically.
 
-    ``now`` is monotonic time in seconds. ``joins`` returns whether the node is joining an existing
-    cluster.
+    The constructor argument `joins` is a function that returns whether the node is joining an
+    existing cluster.
     """
 
     def __init__(self, manager: ReplicaManager, joins: Callable[[], bool]) -> None:
@@ -91,8 +93,8 @@ class Health:
         """
 
     def update(self, now: float) -> bool:
-        """Record this node's contact with leaders and its replication lag at time `now`. Return
-        whether the node is ready.
+        """Record this node's contact with leaders and its replication lag. Return whether the node
+        is ready. `now` is the monotonic time in seconds.
         """
         if self._has_leader():
             self._leader_seen_at = now

@@ -67,8 +67,8 @@ class LastBackups:
         return max((at for at in times if _is_plausible(at, now)), default=0.0)
 
     def unrecorded(self, catalog: CatalogMachine | None, now: float) -> list[RecordBackup]:
-        """Return commands that record in the cluster's metadata when this node last served a backup
-        of each Raft group.
+        """Return commands that store this node's latest backup time for each Raft group in the
+        cluster's metadata.
 
         `catalog` is the current metadata, and is only read. Times that it already contains are left
         out.

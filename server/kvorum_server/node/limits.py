@@ -35,10 +35,11 @@ current time plus the TTL and must fit in 63 bits, so each of the two gets half 
 """
 
 TIMEOUT_TICKS_ASSUMED = 20
-"""The number of ticks whose total duration, in milliseconds, must fit in 32 bits. This sets the
-upper bound of the ``tick_ms`` option. If ``election_ticks_min`` is lower, it is used instead.
+"""The longest election timeout, in ticks, that is assumed when the upper bound of the ``tick_ms``
+option is computed.
 
-The node's status reports the election timeout as a 32-bit number of milliseconds.
+``tick_ms`` needs a bound because the node's status reports the election timeout as a 32-bit number
+of milliseconds.
 """
 
 

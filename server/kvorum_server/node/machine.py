@@ -1,4 +1,4 @@
-"""Host-level observations: wall clock steps and open files."""
+"""Detects jumps of the system clock, and counts the open file descriptors of this process."""
 
 import os
 import resource

@@ -79,7 +79,11 @@ from kvorum_server.transport.tls_policy import PlainHosts, TlsPolicy
 from kvorum_server.types import NodeId
 
 DIRECTORY_SECONDS = 0.9
-"""Minimum interval between data directory checks. An idle node ticks once per second."""
+"""The minimum number of seconds between two checks that the data directory has not been deleted,
+moved or mounted over.
+
+The value is just under 1, so that the check runs each time an idle node wakes up (once per second).
+"""
 
 HEALTH_SECONDS = 0.15
 """The minimum number of seconds between two periodic checks of the node's readiness."""
@@ -92,7 +96,9 @@ class Node:
         self.config = config
         self.version = metadata.version("kvorum")
         self.core: NodeCore
-        """Set by `run` once the startup checks have passed."""
+        """The object that connects this node's replicas to its write-ahead log and to the network.
+        `run` creates it after the startup checks have passed.
+        """
         self._log = get_logger().bind(node=config.name)
         self._instruments = Instruments()
         self._rejections = self._instruments.rejected_connections

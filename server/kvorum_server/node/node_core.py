@@ -40,7 +40,9 @@ from kvorum_server.storage.wal import Position, WriteAheadLog
 from kvorum_server.types import OperatorLog
 
 SECOND_TICKS = 40
-"""Ticks between checks of slowly changing state: one second by default."""
+"""The number of ticks in one second, at the default ``tick_ms``. It is the interval of infrequent
+checks, such as the check of the free disk space.
+"""
 
 SHORTAGE_TICKS = 4
 """The number of ticks between checks of the free disk space while that space is low. The checks are
@@ -135,7 +137,7 @@ class NodeCore:
         self._log = log
         self._inbox: list[Event] = []
         self._ticks, self._checked_at, self._wakes_at = 1, -1, 0.0
-        """The numbers of the next tick and of the last checked tick, and the next wake-up time."""
+        """The next tick, the last tick that ran the periodic checks, and when the timer fires."""
         self._turn_is_due = self._hello_is_stale = self._has_announced = self._has_warned = False
         self._rival = ""
         self._sent_log_end = Position(0, 0)
@@ -385,8 +387,10 @@ class NodeCore:
         self.peers.refresh()
 
     def _is_taken(self, address: str) -> bool:
-        """Return whether another cluster member is running at `address`. Shortly after this node
-        starts, a member registered at `address` counts as running even if it has not connected yet.
+        """Return whether a cluster member other than this node is running at `address`.
+
+        Shortly after this node starts, a member registered at `address` counts as running even if
+        it has not connected yet.
         """
         for identity, (name, known) in self.manager.directory.addresses().items():
             if known == address and identity != self.manager.identity:

@@ -183,7 +183,9 @@ class Server:
 
     @property
     def is_drained(self) -> bool:
-        """Whether the gRPC and JSON calls for which a shutdown waits have ended."""
+        """Whether a graceful shutdown can stop waiting, because the running calls of the gRPC and
+        HTTP/JSON APIs have ended. Bidirectional gRPC streams may still be open.
+        """
         return self.http2.is_drained and self._http.is_drained
 
     async def stop(self) -> None:

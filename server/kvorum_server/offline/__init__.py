@@ -28,7 +28,9 @@ TOOLS = {
     "restore": "kvorum_server.offline.restore",
     "token": "kvorum_server.offline.token",
 }
-"""The module of each subcommand. It is imported on demand, because a node needs none of them."""
+"""Maps each offline subcommand of ``kvorum-server`` to the name of its module. A module is imported
+only when its subcommand runs, so that starting a server does not load these tools.
+"""
 
 
 class ToolError(Exception):

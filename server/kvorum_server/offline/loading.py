@@ -101,8 +101,8 @@ class BackupLoader:
         """
         self._unflushed_bytes = 0
         self._small_rows: dict[bytes, bytes | None] = {}
-        """Restored rows that are buffered in memory until the next RocksDB flush. Large values are
-        not buffered but written immediately, so that they end up in separate files.
+        """Restored rows, other than large values, that are not yet written to RocksDB. They are
+        buffered so that RocksDB does not store them in the same SST files as the large values.
         """
         self._reported_bytes = 0
         self._items = 0
@@ -217,10 +217,11 @@ class BackupLoader:
     def _spread(
         self, old_group: GroupId, items: Iterable[BackupItem]
     ) -> dict[GroupId, list[BackupItem]]:
-        """Return the backup's `items` as a mapping from partition to items. Each item goes to the
-        partition that owns its key in the restored cluster.
+        """Return the backup's key-value `items` as a mapping from partition to items. Each item
+        goes to the partition that owns its key in the restored cluster.
 
-        If the number of partitions changes, the items get new lease ids.
+        If the restored cluster and the backup have different numbers of partitions, each item that
+        has a lease gets a new lease id.
         """
         if self._has_same_partitions:
             return {old_group: list(items)}
