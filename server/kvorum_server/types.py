@@ -166,7 +166,9 @@ class Configuration:
         return self._identities.get(replica)
 
     def replica_of(self, identity: NodeId) -> ReplicaId | None:
-        """Return the newest replica on the node with the id `identity`, or None if it has none."""
+        """Return the id of this Raft group's replica on the node with the id `identity`, or None if
+        that node is not a member. If several replicas match, return the highest id.
+        """
         replicas = [member.replica for member in self.members if member.identity == identity]
         return max(replicas, default=None)
 
@@ -559,7 +561,9 @@ class GroupCall:
 
 @dataclass(frozen=True, slots=True)
 class GroupAnswer:
-    """A group leader's response to another node's command (``GroupCall``), as an encoded Result."""
+    """The response of a Raft group's leader to an internal command (``GroupCall``), such as a step
+    in finishing a transaction. ``result`` is an encoded ``Result`` message.
+    """
 
     number: int
     result: bytes

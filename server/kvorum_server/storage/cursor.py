@@ -1,8 +1,8 @@
-"""Iterates over RocksDB rows in both directions, skipping runs of tombstones.
+"""Scans RocksDB rows forwards or backwards, and skips long runs of deleted keys (tombstones).
 
-A *cursor* owns the iterators of one scan, or of one snapshot that several scans share. Iterators
-keep the database open, so the engine must be able to release them while a caller still holds the
-scan.
+RocksDB cannot close while any of its iterators exists. Scans therefore keep their iterators in a
+:class:`Cursor`. When the storage engine closes, it frees the iterators of all cursors, even those
+of unfinished scans.
 """
 
 from collections.abc import Callable, Iterator
@@ -20,24 +20,18 @@ RocksDB is busy.
 
 Row: TypeAlias = tuple[bytes, bytes]
 Present: TypeAlias = Callable[[], Gaps | None]
-"""The type of a callback that returns the key ranges presently known to be empty, which a scan may
-skip. The callback returns None if the database was written to after the scan started.
+"""The type of a callback that returns the key ranges that a scan may skip because they are empty.
+
+A scan reads the database as it was when the scan started. After a write, the ranges may no longer
+match that view, so the callback returns None and the scan skips nothing.
 """
 
 
 class Cursor:
-    """Holds the RocksDB iterators of a scan, so that the engine can free them at any time.
+    """A pair of RocksDB iterators that read the same point-in-time view of the database.
 
-    There are two iterators, which see the same data. ``limited`` stops after TOMBSTONES_MAX
-    consecutive deleted keys (tombstones). If that range of deleted keys is already known (see
-    ``gaps.py``), the scan jumps over it. Otherwise ``iterator``, which has no such limit, finds the
-    end of the range, and the range is recorded for later scans.
-
-    ``bound`` is the upper bound of both iterators. It keeps them from reading tombstones beyond the
-    scanned range. RocksDB holds only a pointer to these bytes, so the cursor keeps them alive.
-
-    ``moves`` counts seeks, so that a scan can detect that another scan has moved a shared cursor.
-    Using a released cursor is a bug and raises AttributeError.
+    The storage engine calls :meth:`release` on every cursor before it closes the database. Using a
+    released cursor is a bug and raises AttributeError.
     """
 
     __slots__ = ("__weakref__", "_fail", "bound", "iterator", "limited", "moves")
@@ -50,9 +44,18 @@ class Cursor:
         fail: Callable[[Exception], Exception],
     ) -> None:
         self.iterator = iterator
+        """The iterator that steps over any number of deleted keys (tombstones)."""
         self.limited = limited
+        """The iterator that stops after TOMBSTONES_MAX consecutive deleted keys (tombstones)."""
+        # RocksDB holds only a pointer to these bytes, so the cursor must keep them alive.
         self.bound = bound
+        """The exclusive upper bound of both iterators. It keeps them from stepping over deleted
+        keys beyond the scanned range.
+        """
         self.moves = 0
+        """A counter of seeks. The scans of a snapshot can share a cursor. They use this counter to
+        detect that another read has moved the cursor.
+        """
         self._fail = fail
 
     def release(self) -> None:
@@ -72,8 +75,8 @@ class Cursor:
             raise self._fail(error) from error
 
     def hit_tombstone_limit(self) -> bool:
-        """Return whether RocksDB stopped this cursor's scan early because of too many consecutive
-        deleted keys (tombstones). Only the iterator in the attribute ``limited`` has such a limit.
+        """Return whether the RocksDB iterator ``self.limited`` stopped early because it encountered
+        too many consecutive deleted keys (tombstones).
         """
         try:
             self.limited.status()
@@ -87,8 +90,8 @@ class Cursor:
 def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
     """Yield (key, value) pairs in key order, from the key `start` to the upper bound of `cursor`.
 
-    `present` is a callback that returns the key ranges that are presently known to be empty, or
-    None. The scan jumps over those ranges to save time.
+    To save time, the scan skips the empty key ranges that the callback `present` returns. If the
+    callback returns None, nothing is skipped.
     """
     # Never keep an iterator in a local variable. Closing the engine must free all iterators, even
     # while this generator is suspended, and the engine can free only those in the cursor.
@@ -105,6 +108,8 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
             start = key + b"\x00"
         if not cursor.hit_tombstone_limit():
             return
+        # The scan has reached a long run of deleted keys. If the run is a known gap, the next
+        # iteration jumps over it. Otherwise find the end of the run, and record it for later scans.
         gaps = present()
         if gaps is None or gaps.forwards(start) == start:
             cursor.iterator.seek(start)

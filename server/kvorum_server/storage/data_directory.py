@@ -1,11 +1,11 @@
-"""The layout of a data directory, and the quarantine of a corrupt log or state.
+"""The layout of a data directory, and the quarantine directories for corrupt data.
 
 ::
 
     DATA/log                 the write-ahead log and the directory's lock
-    DATA/state               the engine, and identity.txt with the identity of its node
-    DATA/quarantine-1        a corrupt log, its state, and damage.txt with the error
-    DATA/quarantine-state-1  a corrupt state whose log was intact, with damage.txt
+    DATA/state               the RocksDB database, and the node's id in identity.txt
+    DATA/quarantine-1        a corrupt log, the database from that time, and the error in damage.txt
+    DATA/quarantine-state-1  a corrupt database (the log was intact), and the error in damage.txt
 """
 
 import contextlib
@@ -72,12 +72,13 @@ class OpenLog:
 def open_log(
     data: Path, *, segment_bytes: int, new_identity: Callable[[], int], may_join: bool
 ) -> OpenLog:
-    """Open the write-ahead log in the data directory. If the log is corrupt and `may_join` is true,
-    move the node's data to a quarantine directory and start an empty log.
+    """Open the write-ahead log in the data directory `data`.
 
-    `may_join` means that the node knows other nodes to join. Without it, a corrupt log is left in
-    place and WalDamage is raised, because a new node could only bootstrap an empty cluster. Other
-    failures raise DiskTooFull or another StorageError.
+    `may_join` is true if this node knows other nodes to join. In that case, a corrupt log is moved
+    to a quarantine directory with the node's other data, and an empty log is started. If `may_join`
+    is false, a corrupt log is left in place and WalDamage is raised.
+
+    Other failures raise DiskTooFull or another StorageError.
     """
     with _usable(data):
         _check_log_exists(data)
@@ -86,6 +87,7 @@ def open_log(
     try:
         return OpenLog(disk, *_open_wal(disk, segment_bytes, new_identity))
     except WalDamage as damage:
+        # With an empty log and no nodes to join, this node could only bootstrap an empty cluster.
         if not may_join:
             disk.close()
             raise

@@ -160,7 +160,8 @@ class Engine(Protocol):
 
 
 def space_prefix(space: int) -> bytes:
-    """Return the 4-byte prefix of all row keys of one replica. `space` is the prefix's number.
+    """Encode the integer `space` as a 4-byte key prefix. The node gives each of its replicas a
+    different integer, so that the replicas can share one database.
 
     >>> space_prefix(1)
     b'\\x00\\x00\\x00\\x01'

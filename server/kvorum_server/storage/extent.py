@@ -21,11 +21,11 @@ from kvorum_server.storage.disk import Disk, DiskFile, LogDirectory, NoSpaceLeft
 EXTENT_FILE = "extent"
 _NOTE = struct.Struct(">QQ")
 _USED_BYTES = _NOTE.size + 4
+# The padding is for `kvorum-server recover` of release 0.1.0. That command creates log files that
+# are as large as the smallest file in the log directory, so no file there may be tiny.
 EXTENT_BYTES = 4096
-"""The size in bytes of the file named ``extent``. Most of the file is padding.
-
-The padding is for ``kvorum-server recover`` of release 0.1.0. That command gives new log segments
-the size of the smallest file in the log directory, so no file there may be tiny.
+"""The size in bytes of the file ``extent``, which stores the number of the newest write-ahead log
+file. Most of ``extent`` is padding.
 """
 
 
@@ -66,7 +66,7 @@ class Extent:
         missing.
 
         If the disk is too full to write the new number, delete the file that stores the number.
-        Startup then skips this check.
+        Without that file, startup does not check whether the newest log files are missing.
         """
         if not self.write(boot, segment) and EXTENT_FILE in self._disk.names():
             self.close()
@@ -89,13 +89,11 @@ class Extent:
 
 def missing_after(disk: LogDirectory, segments: Collection[int], boot: int) -> int | None:
     """Return the number of the first file that is missing from the end of the write-ahead log, or
-    None if no such loss is detected.
+    None if no such loss is detected. `segments` holds the numbers of the log files found on disk.
 
-    `segments` holds the numbers of the log files found on disk. `boot` is the number of node starts
-    that these files record.
-
-    The highest file number to expect is read from a separate file named ``extent``. If ``extent``
-    is absent, corrupt or outdated, the result is None.
+    The highest file number to expect is read from a separate file named ``extent``. The result is
+    None if ``extent`` is absent, corrupt or outdated. It is outdated if it records fewer node
+    starts than `boot`, the number of starts according to the log.
     """
     if EXTENT_FILE not in disk.names():
         return None

@@ -1,8 +1,9 @@
-"""The real ``Disk``: one file system directory, locked by this process.
+"""Implements the ``Disk`` interface with a file system directory, which this process locks.
 
-Files are read and written at explicit offsets, with no user-space buffer between a record and the
-page cache, from which a restart reads. ``sync`` (fdatasync), ``sync_directory`` and ``create``
-block on the device and release the GIL.
+Writes go directly to the operating system, without buffering in the process. Written data therefore
+survives a crash of the process, but needs a sync to survive a power failure.
+
+``sync`` (fdatasync), ``sync_directory`` and ``create`` wait for the device and release the GIL.
 """
 
 import errno

@@ -56,8 +56,8 @@ class Gaps:
         return self._starts[index] if index >= 0 and self._ends[index] >= key else key
 
     def last_end(self, key: bytes, start: bytes) -> bytes:
-        """Return the largest key from `start` to `key`, inclusive, at which a known range of
-        deleted keys ends. Return `start` if there is none.
+        """Return the end of the last known range of deleted keys that ends at or before `key`. If
+        there is no such range, or if it ends before `start`, return `start`.
         """
         index = bisect_right(self._ends, key) - 1
         return max(start, self._ends[index]) if index >= 0 else start
@@ -91,8 +91,8 @@ class Gaps:
         self._ends[index : index + 1] = [other for _, other in rest]
 
     def delete(self, key: bytes) -> None:
-        """Record that `key` was deleted. If it is adjacent to known ranges of deleted keys, extend
-        or merge those ranges to include it.
+        """Update this cache of deleted key ranges after `key` was deleted. If `key` is adjacent to
+        a cached range, extend that range to include `key`. Otherwise do nothing.
         """
         if self._starts:
             after = key + b"\x00"

@@ -405,9 +405,8 @@ class LiveEntries:
         del self._segments[segment]
 
     def track(self, record: Record, state: LogState) -> None:
-        """Record which Raft entries each write-ahead log file holds after `record` is appended.
-
-        `state` is the log state before that record.
+        """Update this index of which write-ahead log file holds which Raft entries. Call this for
+        each `record` that is appended or replayed, before the record is applied to `state`.
         """
         match record:
             case EntriesAppended(group, _, entries):

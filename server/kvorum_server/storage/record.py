@@ -24,6 +24,10 @@ bootstrap record are deterministically serialized protobuf messages::
     15    StateLost           empty
     16    StateRebuilt        space (4), index
 
+*identity* is the node's id, and *boot* counts the node's starts. *space* is the integer that
+prefixes a replica's keys in the storage engine. *stamp* is a Raft entry's timestamp in
+milliseconds. *level* is the version of the command semantics with which the entry must be applied.
+
 Kinds 10 to 12 are internal to the log (``wal.py``). Existing kinds and layouts never change, which
 a golden test checks. A new one requires a new segment format number. Format 2 added kinds 13 to 16;
 only ``kvorum-server recover`` writes 13 and 14.
@@ -212,8 +216,9 @@ class ClusterRecovered:
     """Records a disaster recovery. This node's cluster lost its majority, and the node became the
     first member of a new cluster.
 
-    ``bootstrap`` is the new bootstrap record. It has a new cluster id, so that remaining nodes of
-    the old cluster are never mistaken for members.
+    ``bootstrap`` holds the new cluster's initial settings, as a serialized ``peer_pb2.Bootstrap``.
+    They include a new cluster id, so that remaining nodes of the old cluster are never mistaken for
+    members.
     """
 
     bootstrap: bytes

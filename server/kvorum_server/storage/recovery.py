@@ -173,11 +173,11 @@ class LogReader:
     end: Position = _NOWHERE
     claim: Position = _NOWHERE
     suspect: tuple[str, int, str] | None = None
-    """The (file name, offset, reason) of the first break between two files of the write-ahead log,
-    or None if each file continues the previous one.
+    """The (file name, offset, reason) of the first place where a write-ahead log file does not
+    continue the previous file, or None.
 
-    A crash can cause such a break, and an unused preallocated file also counts as one. A break is
-    therefore reported as corruption only if synced data is missing.
+    This also happens in a healthy log, for example after a crash or when the next file is still
+    unused. It is reported as corruption only if synced data is missing.
     """
 
     def read(self, disk: LogDirectory, advanced: Callable[[int, int], None]) -> list[SegmentFile]:
@@ -265,8 +265,9 @@ class LogReader:
         """Replay the records in one write-ahead log file, and return the offset at which its intact
         data ends.
 
-        `data` is the content of the file, and `number` is its segment number. The argument `first`
-        is the file's first atomic append, which is already parsed.
+        `data` is the content of the file, and `number` is its segment number. `first` is the block
+        of metadata at the start of the file, which the caller has already processed. Replay starts
+        after that block.
         """
         self.live.begin(number)
         self.claim = max(self.claim, first.claim)

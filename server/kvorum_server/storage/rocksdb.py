@@ -58,7 +58,9 @@ from kvorum_server.storage.gaps import Gaps
 from kvorum_server.storage.manual_compaction import ManualCompaction
 
 FORMAT = 1
-"""The format of the rows and files. A program rejects a higher format than its own."""
+"""The version number of the database's on-disk format. The server does not open a database that has
+a higher version.
+"""
 
 FORMAT_KEY = space_prefix(RESERVED_SPACE) + b"format"
 
@@ -439,10 +441,11 @@ class RocksSnapshot:
         self._unpinned.discard(self)
 
     def pin(self, cursor: Cursor) -> None:
-        """Freeze this snapshot's view of the database. All later reads use `cursor`, a wrapper
-        around RocksDB iterators that do not see new writes.
+        """Make this snapshot read from the given `cursor`, whose RocksDB iterators do not see later
+        writes.
 
-        The storage engine calls this just before its next write.
+        A new snapshot reads directly from the live database. The storage engine therefore calls
+        this method just before the first write after the snapshot was created.
         """
         assert self._cursor is None, "the snapshot is already pinned"
         assert not self._closed, "the snapshot is closed"

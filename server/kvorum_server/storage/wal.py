@@ -54,14 +54,14 @@ Those entries may be spread over several files. They are copied only if these fi
 class WriteAheadLog:
     """An open write-ahead log, created by :meth:`open`.
 
-    The log is a sequence of *segments*, files numbered from ``0000000000000001.wal``. A segment is
-    preallocated with zeros and then contains::
+    The log is a sequence of *segments*, files numbered from ``0000000000000001.wal``. Each segment
+    is filled with zeros when it is created, usually in advance. Once in use, it contains::
 
         prefix | write | write | ... | write | zeros
 
     The *prefix* is a header with the format version, the segment number and the file size. A newer
-    format is rejected with an error. Segments are created atomically, so a file without a prefix or
-    with the wrong size is corrupt, even if it is still unused.
+    format is rejected with an error. Segments are created atomically, so a file without this header
+    or with the wrong size is corrupt.
 
     A *write* holds the records of one ``append``, each with a checksum. Recovery accepts all of
     these records or none. A write never spans segments. If it does not fit, it starts the next
@@ -69,7 +69,7 @@ class WriteAheadLog:
 
     Each write starts with a 48-byte *claim*: the position up to which the log was already synced.
     Claims let recovery determine whether unreadable data may have been acknowledged. When the log
-    is idle, the method :meth:`claim` writes a claim without any records.
+    is idle, :meth:`claim` records this position in a write that has no records.
 
     The first write of a segment records where the previous segment ended. It also repeats all
     current metadata: the node's identity, the removed replicas, and each replica's
@@ -369,11 +369,12 @@ class WriteAheadLog:
 
     def _allocate(self, number: int, size_bytes: int) -> SegmentFile:
         """Create and return a zero-filled write-ahead log file with the segment number `number`.
-        The file and its directory entry are synced before it is used.
+        The file and its directory entry are synced before this method returns.
 
-        Segments are created in order, so their numbers have no gaps. After a crash, each byte past
-        the last completed sync is either as written or still zero.
+        The caller must create segments in order, so that their numbers have no gaps.
         """
+        # The file is zero-filled so that recovery never reads stale data: after a crash, each byte
+        # that was not synced holds either the written value or zero.
         try:
             made = _create_segment(
                 self._disk, number, encode_prefix(number, size_bytes), size_bytes
@@ -394,10 +395,10 @@ class WriteAheadLog:
         return made
 
     def release_spare(self) -> bool:
-        """Delete the newest preallocated, unused log segment. This frees space for the storage
-        engine to start on a full disk.
+        """Delete the newest preallocated, unused log file, so that the storage engine can start on
+        a full disk. Return False if there is no such file.
 
-        Return False if there is no spare. The next sync reallocates it if possible.
+        The next sync recreates the deleted file if the disk has enough space.
         """
         self._check_usable()
         if not self._spares:
@@ -481,11 +482,12 @@ class WriteAheadLog:
         return not self._rewrite_did_not_fit
 
     def _stragglers(self) -> tuple[frozenset[GroupId], list[SegmentFile]]:
-        """Return the Raft groups that still need the oldest write-ahead log file, and all files
-        that hold their uncompacted entries.
+        """Select the Raft log entries to copy so that the oldest write-ahead log file can be
+        deleted.
 
-        The caller copies those entries to the newest file, so that the oldest file can be deleted.
-        Both results are empty if copying is unnecessary or too expensive.
+        Return a pair (groups, files). The groups are the Raft groups that still need the oldest
+        file. The files are the log files that hold uncompacted entries of those groups. Both are
+        empty if copying is unnecessary or too expensive.
         """
         if len(self._segments) == 1:
             return frozenset(), []

@@ -22,17 +22,20 @@ FIRST_REQUEST_SECONDS = 20.0
 """Timeout for the first HTTP or gRPC request."""
 
 CONNECTION_INFO = "kvorum.connection"
-"""The ``get_extra_info`` name under which the transport of an HTTP/2 request has its Connection."""
+"""The key to pass to ``transport.get_extra_info()`` to get the client's :class:`Connection`. Only
+the transports of non-gRPC HTTP/2 requests support this key.
+"""
 
 
 class Connection:
     """Tracks an incoming connection: the client's address and credentials, and the deadline for its
     first request.
 
-    `name` is the client's socket address, as returned by ``accept``. `drop` is a callback that
-    closes the connection while it is still being set up, for example during the TLS handshake.
+    `name` is the client's socket address, like ``socket.getpeername()``. `drop` is a callback that
+    closes the connection before it is established, for example during the TLS handshake.
 
-    Call :meth:`reached` when the setup is complete, and :meth:`ended` when the connection closes.
+    Call :meth:`reached` once the connection is established (after the TLS handshake, if any). Call
+    :meth:`ended` when it closes.
     """
 
     def __init__(
@@ -88,9 +91,9 @@ class Connection:
         return reason
 
     def calls(self, token: str) -> RemoteCaller:
-        """Return the identity of the client for authorizing one call on this connection: its
-        address, its TLS certificate names and `token`.
+        """Return a ``RemoteCaller`` that identifies the client of one call on this connection.
 
+        The object holds the client's address, the names in its TLS certificate, and `token`.
         `token` is the authentication token that the client sent with the call, or an empty string.
         """
         return dataclasses.replace(self.caller, token=token) if token else self.caller
@@ -112,8 +115,10 @@ class Connection:
             self._timeout.cancel()
 
     def buffered(self, size: int) -> None:
-        """Record that `size` bytes of this connection's first request are in memory. Close
-        unauthenticated connections if they now exceed their memory limit.
+        """Record that a total of `size` bytes of this connection's first request are in memory.
+
+        All unauthenticated connections share one memory limit. If that limit is now exceeded, close
+        some of them, possibly including this one.
         """
         _drop(self._unauthenticated.buffer(self._entry, size))
 
@@ -121,9 +126,9 @@ class Connection:
         """Record that the server has accepted a call of `method` on this connection, and cancel the
         timeout for the first request. Idempotent.
 
-        Unless `method` is public (it never needs a login), also protect the connection from being
-        closed to make space for new ones. Only a limited number of client connections get this
-        protection.
+        Unless `method` is public (it never needs a login), also try to mark the connection as
+        authenticated. An overloaded node closes only unauthenticated connections to stay within its
+        connection limits.
         """
         self.cancel_timeout()
         self._tls_policy.served(self.caller)

@@ -15,7 +15,9 @@ RocksDB, and the rest for the write-ahead log, outgoing connections and closing 
 PROBE_PORT_FILES_MAX = 512
 LIMIT_ADVISED = 4096
 FALLBACK_LIMIT = 10_240
-"""The limit to use on macOS, which reports an unlimited hard limit but rejects that value."""
+"""The soft limit on open files to set if the system does not allow raising the soft limit to the
+hard limit. This happens on macOS, where the hard limit is reported as unlimited.
+"""
 
 
 def raise_open_file_limit() -> None:
@@ -34,11 +36,12 @@ def raise_open_file_limit() -> None:
 
 @dataclass(frozen=True, slots=True)
 class FileBudget:
-    """The maximum number of incoming connections on each of a node's ports. Their sum leaves file
-    descriptors free for storage.
+    """The maximum number of incoming connections on each of a node's ports.
 
-    ``limit`` is the process's limit on open files. ``main`` applies to the option ``listen``,
-    ``probes`` to ``http_listen`` and ``dns`` to ``dns_listen``.
+    ``main``, ``probes`` and ``dns`` are the maxima for the ports set by the options ``listen``,
+    ``http_listen`` and ``dns_listen``, respectively. ``limit`` is the process's limit on open
+    files. The three maxima add up to less than ``limit``, so that file descriptors remain for
+    storage.
     """
 
     limit: int

@@ -17,14 +17,18 @@ from kvorum_server.transport.connection import (
 
 PREFIX = b"kvorum/"
 HTTP_METHODS = (b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH ")
-"""The prefixes of an HTTP/1.1 connection. HTTP/2 starts with ``PRI ``."""
+"""The first bytes by which a client is recognized as using HTTP/1.1. An HTTP/2 client starts with
+``PRI `` instead.
+"""
 TLS_HANDSHAKE = b"\x16"
 OPENING_BYTES_MAX = 300
 """The maximum length, in bytes, of the first line that a client sends in kvorum's own protocol.
 This is enough for a method name and an authentication token of 200 characters.
 """
 BYTES_PER_SECOND_MIN = 256 << 10
-"""The minimum rate at which a large first frame must arrive."""
+"""The slowest upload rate, in bytes per second, that the server allows for when it computes the
+timeout for the first message on a new connection. Applies only to kvorum's own protocol.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ class RemoteCaller:
     """
 
     address: str
-    """host:port."""
+    """The client's network address, as ``host:port``."""
     is_encrypted: bool = False
     names: Names = NO_NAMES
     """The names in the caller's certificate."""

@@ -24,7 +24,7 @@ Direct: TypeAlias = Stream | FramedCall | TaskCall
 
 
 class Wakeup:
-    """Gets a stream's queued messages written to its transport.
+    """Ensures that a stream's queued messages are written to its transport.
 
     The stream notifies this object whenever a message is queued. If the transport's buffer has
     space, this object writes the message itself, which is faster than waking a task. Otherwise it

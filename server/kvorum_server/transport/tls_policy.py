@@ -49,7 +49,9 @@ class TlsPolicy:
     is_revoked: Callable[[str], bool] = lambda _: False
     """Whether the certificate with this serial number is revoked."""
     rejected: Callable[[RemoteCaller, str, str], object] = lambda caller, method, reason: None
-    """Records a rejected call in the audit log."""
+    """A callback that writes to the audit log when a call is rejected for violating the TLS
+    requirements. Its arguments are the caller, the method name and the reason.
+    """
 
     def rejection_reason(self, caller: RemoteCaller, method: str) -> str | None:
         """Return a one-line reason if the node's TLS requirements forbid `caller` to call `method`.

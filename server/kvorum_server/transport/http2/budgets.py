@@ -125,10 +125,11 @@ class ReplyBudget:
         self.backlogged_connections = 0
 
     def set_frame_bytes(self, frame_bytes: int) -> None:
-        """Update the memory limit for unsent HTTP/2 replies.
+        """Recompute the memory limit for unsent HTTP/2 replies.
 
-        HTTP/2 and kvorum's own TCP protocol share one memory budget for replies. `frame_bytes` is
-        the amount that the TCP protocol uses now. The larger it is, the less remains for HTTP/2.
+        `frame_bytes` is the memory that unsent replies currently use in the node's other protocol,
+        kvorum's own frame protocol. Both protocols share one budget, so a higher value leaves less
+        for HTTP/2.
         """
         self.limit = max((self._bytes_max - frame_bytes) // 2, self._bytes_max // 8)
 

@@ -59,8 +59,8 @@ class CallHandler(Protocol):
         ...
 
     def writable(self) -> None:
-        """Resume sending responses. The connection now has the send capacity that the handler
-        requested with :meth:`Call.wait_for_capacity`.
+        """Resume sending responses. This callback is invoked when the send capacity that the
+        handler requested with :meth:`Call.wait_for_capacity` becomes available.
         """
         ...
 
@@ -91,7 +91,7 @@ class CallContext:
         because the response is not fully sent yet.
         """
         self.half_open: list[Call] = []
-        """The finished calls whose clients are still sending."""
+        """The calls that the server has ended before the client finished sending its request."""
 
 
 class Call:

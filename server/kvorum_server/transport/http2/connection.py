@@ -42,13 +42,15 @@ TICK_SECONDS: Final = 0.25
 STALL_TICKS: Final = 4
 """Ticks between checks for replies that the client does not read."""
 STALL_CHECKS_MAX: Final = 5
-"""The number of consecutive periodic checks in which a client may be found not reading a response.
-After that, the call is reset if the node is short of memory for responses.
+"""The number of consecutive checks (one per second) for which the server tolerates a client that
+does not read its response. After that, the server resets the HTTP/2 stream if the node is short of
+memory for responses.
 """
 PENALTY_TICKS: Final = 240
-"""The number of timer ticks for which a connection is penalized after the server has reset a call
-whose client stopped reading. A penalized connection may not use the node's reserve memory for large
-responses.
+"""The duration, in timer ticks, of the penalty for a client that stopped reading a response.
+
+The penalty starts when the server resets the response's HTTP/2 stream. During the penalty, the
+connection has a stricter memory limit for large responses.
 """
 PING_TICKS: Final = 40
 """Ticks of silence before the client is pinged. Ticks do not advance while the node is paused."""
@@ -87,12 +89,16 @@ class Http2Connection:
         self._context = CallContext(self._engine, self.outbox, requests)
         self._calls: dict[int, Call] = {}
         self.is_closed = False
-        """Whether the driver must close the transport after writing the remaining output."""
+        """Whether the HTTP/2 connection has ended. If so, the server must close the socket after
+        writing the remaining output.
+        """
         self.is_broken = False
         """Whether the socket must be closed immediately, without sending the remaining output."""
         self._ticks = self._silent_ticks = 0
         self._sent_bytes = 0
-        """How much of the replies was sent since the last check for stalls."""
+        """The number of response body bytes sent since the server last checked whether the client
+        is still reading.
+        """
         self._stuck_checks = self._penalty_ends_at_tick = 0
         self._is_transport_full = False
         self._needs_shutdown_ping = self._has_sent_notice = self._has_sent_goaway = False
@@ -190,12 +196,13 @@ class Http2Connection:
         return data
 
     def _queue_follow_ups(self) -> bool:
-        """Queue the HTTP/2 control frames that must be sent after earlier output. Return whether
-        any were pending.
+        """Queue the pending HTTP/2 control frames, and return whether any were pending.
 
-        These frames are a PING after the GOAWAY that announces a shutdown, and RST_STREAM after the
-        response to a client that is still sending. The caller must first fetch the earlier output,
-        or the HTTP/2 library would send these frames ahead of it.
+        The frames are a PING that follows the announcement of a shutdown (GOAWAY), and an
+        RST_STREAM that follows the response to a client that is still sending.
+
+        The caller must first empty the HTTP/2 library's output queue with :meth:`_drain_engine`.
+        Otherwise these frames would be sent before the GOAWAY or the response.
         """
         if not (self._needs_shutdown_ping or self._context.half_open):
             return False
@@ -316,8 +323,10 @@ class Http2Connection:
 
     @property
     def is_drained(self) -> bool:
-        """Whether a shutdown need not wait for this connection. That is the case if it is closed,
-        or if it has sent GOAWAY and all its remaining calls are bidirectional streams.
+        """Whether a graceful shutdown can stop waiting for this connection.
+
+        This is true if the connection is closed. It is also true if the final GOAWAY was sent and
+        only bidirectional streams remain, because such streams may stay open indefinitely.
         """
         return self.is_closed or (
             self._has_sent_goaway and all(call.kind == STREAMING for call in self._calls.values())

@@ -13,8 +13,9 @@ PREFIX_BYTES: Final = 5
 PREFIX: Final = struct.Struct(">BI")
 """Precedes each message: whether it is compressed, and its length."""
 
+# Other nodes may send larger messages than clients, so the value is chosen for those.
 MESSAGE_BYTES_MAX: Final = 16 << 20
-"""The limit for a received message, also after decompression. Peers send the largest ones."""
+"""The maximum size in bytes of a received gRPC message, both before and after decompression."""
 
 RESPONSE_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 OK_TRAILERS: Final[Headers] = [(b"grpc-status", b"0")]

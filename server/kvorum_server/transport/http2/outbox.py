@@ -17,9 +17,10 @@ from kvorum_server.transport.http2.engine import Engine, EngineError
 STREAM_BYTES_MAX: Final = 64 << 10
 """A stream with more than this in its queue accepts no further message."""
 PROGRESS_BYTES_MIN: Final = 8 << 10
-"""The minimum number of bytes that a client must accept to count as reading its replies. It applies
-to a single WINDOW_UPDATE of a stream, and to the bytes that a connection sends between two checks
-for stalls (one second).
+"""The minimum number of bytes that shows that a client is still reading its replies.
+
+A stream makes progress if one WINDOW_UPDATE from the client grants at least this many bytes. A
+connection makes progress if the server sends at least this many reply bytes in one second.
 """
 
 

@@ -101,8 +101,8 @@ class PlainCall(asyncio.Transport):
     To the HTTP/1.1 server, this object is the asyncio transport of a client connection. It delivers
     the request in HTTP/1 format, and converts the server's response to HTTP/2.
 
-    By default, the whole response is buffered, even if the client reads slowly. The buffered bytes
-    count against the node's limit on unsent replies.
+    The whole response is buffered even if the client reads slowly, unless the request handler calls
+    :meth:`leave_queue`. The buffered bytes count against the node's limit on unsent replies.
     """
 
     def __init__(
@@ -157,7 +157,9 @@ class PlainCall(asyncio.Transport):
     # --- CallHandler ---
 
     def received(self, message: bytes) -> None:
-        """Queue the HTTP request for the HTTP/1.1 server. `message` is its complete body."""
+        """Handle `message`, the complete body of this HTTP/2 request. Convert the request to HTTP/1
+        format and queue it for the node's HTTP/1.1 server, which serves the non-gRPC requests.
+        """
         length = b"\r\ncontent-length: %d" % len(message)
         self._queue.add(self, self._request_head + length + END_OF_HEAD + message)
         self._call.pin(len(message))
