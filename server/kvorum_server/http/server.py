@@ -26,12 +26,13 @@ from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UNAUTHENTICATED_MAX, UnauthenticatedConnections
 from kvorum_server.types import OperatorLog
 
+# Health checks do not authenticate, so the separate limit UNAUTHENTICATED_MAX also applies to their
+# connections. At that limit, the node closes an unauthenticated connection to admit a new one.
 CONNECTIONS_MAX = 256 + UNAUTHENTICATED_MAX
-"""The maximum number of HTTP connections per port.
+"""The maximum number of HTTP connections per port. Further connections get status 503.
 
 The limit leaves file descriptors for the Raft log and the storage engine. Connections with a
 running call of the REST API or etcd's JSON gateway are not counted; they have their own limits.
-Health checks count as unauthenticated connections, which the node may close to admit new ones.
 """
 
 API_PREFIXES = (*ETCD_PREFIXES, *REST_PREFIXES)

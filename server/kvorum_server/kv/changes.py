@@ -14,7 +14,10 @@ from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.rows import CLEARED, Table, escape, table_end, table_prefix
 
 Position = tuple[int, int]
-"""A revision and the index of an event within it."""
+"""The position of a watch event in a Raft group's history, as (revision, index).
+
+For example, (7, 0) is the first event of revision 7, and (7, 1) is the second.
+"""
 
 Change = tuple[Position, bytes, bytes, int]
 """A watch event, as a tuple of:
@@ -51,11 +54,9 @@ class Changes:
         self._event_end = table_end(versions.space, Table.EVENT)
         self._recent_from: Position = (0, 0)
         self.oldest_revision = versions.compacted_revision + 1
-        """The oldest revision whose events are still available to running watches. A watch that
-        needs an older revision fails, unless it accepts the events of the compacted revision (see
-        :meth:`oldest_stored_revision`).
+        """The first revision after the last compaction, as of the last call of :meth:`listen`.
 
-        After a compaction, :meth:`listen` advances it to the compacted revision plus one.
+        By default, a watch fails if it needs events from before this revision.
         """
 
     @property
@@ -67,7 +68,7 @@ class Changes:
         """Return the first revision whose watch events are all still stored.
 
         This is normally the revision of the last compaction, because compaction keeps the events of
-        that revision.
+        that revision. A watch with the option ``includes_compacted`` may start there.
         """
         cursor = self._engine.get(table_prefix(self._versions.space, Table.META) + CLEARED)
         last_deleted: int = EVENT_KEY.unpack_from(cursor)[0] if cursor else 0

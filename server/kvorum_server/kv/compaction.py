@@ -35,21 +35,26 @@ from kvorum_server.storage.rows import (
     table_prefix,
 )
 
+# With default options, this lets a node delete 160 MiB per second, more than it can write.
 EVENT_BYTES = 4 * KIB
-"""The number of bytes whose deletion costs as much as the deletion of one watch event.
+"""The number of stored bytes that count as one extra watch event when history is deleted.
 
-Compacted history is deleted in batches of limited cost, so large values make a batch shorter. With
-default options, a node can delete 160 MiB per second, which is more than it can write.
+Compacted history is deleted in batches of about ``compaction_slice_rows`` events. For example, an
+event with an 8 KiB value counts as three events.
 """
 
 SAMPLES = 16
-"""The number of (time, revision) samples that are spread over a period of ``history_age_ms``.
+"""The approximate number of times that the current revision is recorded per ``history_age_ms``.
 
-The samples are used to estimate the age of a revision.
+These (time, revision) samples are used to estimate the age of a revision.
 """
 
 SLACK = 10
-"""The history may exceed ``history_revisions_max`` by 1/SLACK, so that compaction is infrequent."""
+"""The divisor that gives the margin by which the history may exceed ``history_revisions_max``.
+
+For example, with a maximum of 1000 revisions, the history may grow to 1100 before it is compacted.
+The margin keeps compaction infrequent.
+"""
 
 
 class Cleaner:
@@ -80,10 +85,10 @@ class Cleaner:
         self._cursor = overlay.get(self._cursor_key) or b""
         self._cleared_revision = 0
         self._last_kept = b""
-        """The storage key of the last row of watch events that was cleaned up but not deleted.
+        """The storage key of the last row of watch events that the cleaner has visited and kept.
 
-        The events of the compacted revision itself are kept. The next batch starts after this key,
-        so that it does not process them again.
+        The cleaner keeps the events of the compacted revision itself. The next batch starts after
+        this key, so that it does not visit them again.
         """
 
     def advance(self, compacted_revision: int, events_max: int) -> bool:

@@ -28,7 +28,7 @@ from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import GroupId
 
 FORGET_STEP_MS = 1000
-"""How long (ms) an expired transaction outcome may remain stored before its deletion is due.
+"""The extra time (ms) that the leader may wait before it deletes expired transaction outcomes.
 
 The delay lets one command delete many outcomes.
 """
@@ -50,10 +50,10 @@ class Decision(NamedTuple):
 
 
 class Decisions:
-    """Stores the outcomes (commit or abort) of the transactions that one Raft group has decided.
+    """A persistent table of transaction outcomes (commit or abort).
 
-    Outcomes are stored in the order of their transactions' deadlines. An outcome is also kept in
-    memory until all groups in the transaction have confirmed that they applied it.
+    For each transaction, one Raft group decides the outcome and records it in this table. The
+    record also lists the other groups that have not yet confirmed that they applied the outcome.
     """
 
     __slots__ = ("_end", "_oldest_completed", "_overlay", "_prefix", "_retention_ms", "unsettled")
@@ -68,12 +68,10 @@ class Decisions:
         keyed by the transaction's unique id.
         """
         self._oldest_completed = 0
-        """A lower bound (ms) on ``not_after`` in the stored records of completed transactions.
+        """A lower bound on the commit deadlines (ms) of the completed transactions in this table.
 
-        ``not_after`` is the time by which a transaction had to commit. A record expires one
-        retention period later, so the leader need not search for expired records before then.
-
-        Only the leader uses this value. It differs between replicas.
+        The leader uses the bound to skip the search for expired records when none can have expired.
+        The value differs between replicas.
         """
 
     def outcome(self, identity: TransactionId) -> TransactionOutcome:
@@ -127,6 +125,7 @@ class Decisions:
 
     def forgettable(self, log_time: int) -> Forget | None:
         """Return the command that deletes expired transaction outcomes, or None if none is due."""
+        # A record expires one retention period after the commit deadline of its transaction.
         before = log_time - self._retention_ms
         if before < self._oldest_completed + min(FORGET_STEP_MS, self._retention_ms):
             return None
@@ -161,6 +160,7 @@ class Decisions:
     # --- Rows ---
 
     def _key(self, identity: TransactionId) -> bytes:
+        # The commit deadline comes first, so that records are sorted by their expiry time.
         return self._prefix + DECIDED_KEY.pack(identity.not_after, identity.number)
 
     def _load(self) -> dict[bytes, Decision]:

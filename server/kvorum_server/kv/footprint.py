@@ -90,7 +90,8 @@ def _is_point_write(write: Operation) -> bool:
 
 
 PLAIN_WRITES = frozenset({"put", "delete", "delete_range", "increment", "txn"})
-"""The commands that write keys in one step, without taking locks."""
+"""The names of the Raft log commands that write keys directly, without two-phase commit or locks.
+"""
 
 
 def footprint_of_write(submission: Submission) -> Footprint:

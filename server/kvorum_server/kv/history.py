@@ -49,11 +49,11 @@ AFTER_REVISIONS = b"\xff"
 
 
 Pending = Callable[[int, bytes, int], bytes]
-"""A callback that returns a value, with its metadata, that the current log entry has written but
-that is not in storage yet.
+"""A callback that looks up a write made by the Raft log entry that is being applied. Such writes
+are still in a list of in-memory buffers.
 
-Its arguments are (chunk, key, revision). The chunk number comes from the key's history row, and
-identifies the buffer that holds the value (see ``rows``).
+The arguments are (index of the buffer, key, revision). The result is the written value with its
+metadata.
 """
 
 
@@ -231,9 +231,9 @@ def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[by
 
 
 def _skipped(row: bytes) -> Iterator[None]:
-    """Return an iterator of None values that represent the work of skipping `row` in a scan.
+    """Return an iterator that yields None once, and once more for each full KiB in `row`.
 
-    There is one None for the row and one more for each full KiB. The scan's caller counts them to
-    decide when to pause.
+    A range scan yields these placeholders when it skips a stored row. The caller of the scan counts
+    them to decide when to pause.
     """
     return repeat(None, 1 + len(row) // ROW_BYTES)

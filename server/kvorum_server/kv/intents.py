@@ -15,7 +15,7 @@ from kvorum_server.kv.scan import Budget
 
 
 class Intents:
-    """Validates a transaction's reads in one group, and prepares and applies its writes."""
+    """Checks that a transaction can commit in one Raft group, and writes its changes there."""
 
     __slots__ = ("_leases", "_locks", "_operations", "_versions")
 

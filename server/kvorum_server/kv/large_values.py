@@ -25,7 +25,7 @@ from kvorum_server.storage.rows import (
 )
 
 LARGE_VALUES_LEVEL = 5
-"""The first feature level at which large values are stored apart from their keys."""
+"""The first cluster-wide format version in which large values are stored apart from their keys."""
 
 LARGE_VERSION_BYTES = VERSION.size + 1024
 """The size in bytes, including metadata, from which a value is stored in the table for large
@@ -38,10 +38,11 @@ SUMMARY_BYTES = SUMMARY.size
 
 
 def large_key(space: int, current_key: bytes) -> bytes:
-    """Return the storage key of the row that holds a large value.
+    """Return the storage key under which a large value is stored.
 
-    A second row holds a summary of the key's metadata. `current_key` is the storage key of that
-    second row, and `space` is the number that prefixes all storage keys of the replica.
+    `current_key` is the storage key of the value's metadata. The result is `current_key` with its
+    prefix replaced by that of the table for large values. `space` is the number that prefixes all
+    storage keys of the replica.
     """
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
@@ -61,11 +62,13 @@ def read_current(view: RowSource, space: int, current_key: bytes) -> bytes | Non
 def scan_current(
     view: RowSource, space: int, start: bytes, end: bytes, *, reverse: bool, values: bool
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the existing keys whose storage keys are in [`start`, `end`). Each item is
-    (storage key, record), where the record holds the key's latest value and metadata. If `values`
-    is false, large values are omitted from the records.
+    """Iterate over the table that holds the latest value of each key, from the storage key `start`
+    up to but excluding `end`.
 
-    The caller must not write to `view` until it stops iterating.
+    Each item is (storage key, encoded metadata and value). If `values` is false, the item for a
+    large value has only the metadata.
+
+    `view` is the storage to read. The caller must not modify it during the iteration.
     """
     if start >= end:
         return iter(())

@@ -53,10 +53,11 @@ extra delay.
 
 
 def timestamp_command() -> Submission:
-    """Return a no-op command. Proposing it makes the leader write a timestamped entry to the Raft
-    log, which saves the clock by which leases expire. The command is an empty lease keep-alive, so
-    older releases can apply it too.
+    """Return a no-op command, which the leader proposes to record the current time in the Raft log.
+
+    After a restart, the clock for lease expiry resumes from the last time recorded in the log.
     """
+    # An empty keep-alive serves as the no-op, because older releases can apply it too.
     return Submission(lease_keep_alive=LeaseKeepAlive())
 
 
@@ -73,7 +74,10 @@ class LeaseState(NamedTuple):
     """Whether the server created the lease for a put with a TTL. It is deleted with that key."""
     keys: int
     owner: int = 0
-    """Number of the user that granted the lease. 0 = no owner; the first user to renew it owns it.
+    """The id of the user that owns the lease, or 0 if it has no owner.
+
+    The owner is the user that granted the lease. A lease without an owner is assigned to the first
+    authenticated user that renews it.
     """
 
 
@@ -89,11 +93,13 @@ def id_offset_of(group: int, level: int) -> int:
 
 
 class LeaseTable:
-    """All leases of one Raft group, and the keys attached to them. Make changes between
-    ``begin_entry`` and ``finish_entry``.
+    """All leases of one Raft group, and the keys attached to them.
 
-    Code that writes or deletes a key must call ``move`` if that changes the key's lease. The
-    attached keys are listed only in the storage engine; memory holds their count.
+    The caller must call ``begin_entry`` before it applies a Raft log entry, and ``finish_entry``
+    afterwards. It must call ``move`` whenever a put or delete attaches a key to a lease or detaches
+    a key from one.
+
+    The attached keys are listed only in the storage engine; memory holds their count.
 
     >>> from kvorum_server.storage.memory import MemoryEngine
     >>> leases = LeaseTable(1, Overlay(MemoryEngine()), Config())
@@ -290,11 +296,10 @@ class LeaseTable:
         self._store_or_delete(identity, lease._replace(deadline=deadline, is_ending=True))
 
     def check_key(self, identity: int, present_lease: int) -> None:
-        """Raise Rejection if a key cannot be attached to the lease with the id `identity`.
-        `present_lease` is the id of the lease that the key has now.
+        """Raise Rejection if a key cannot be attached to the lease with the id `identity`, for
+        example because the lease has expired or has too many keys.
 
-        A lease that is missing, expired or revoked is always rejected. Unless the key already has
-        this lease, the lease is also rejected if it is full or was created for another key's TTL.
+        `present_lease` is the id of the lease that the key has now, or 0.
         """
         lease = self.find_own(identity)
         if lease is None:
@@ -305,6 +310,7 @@ class LeaseTable:
                 f"lease {identity} has expired or was revoked; grant a new one",
                 legacy_message=f"lease {identity} is ending",
             )
+        # The remaining checks apply only when the lease would gain a key.
         if identity == present_lease:
             return
         if lease.is_private:

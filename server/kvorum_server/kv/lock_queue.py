@@ -12,20 +12,25 @@ wait too.
 
 A *waiter* represents a request that was rejected with LOCKED. It is identified by its *footprint*:
 the keys that the request reads and writes. The next reservation of those keys must wait for the
-waiter. A waiter that was blocked by a lock also delays new locks on its keys. A waiter that was
-blocked only by another queue entry delays only the locks of clients that can make reservations.
+waiter. Waiters and reservations thus take turns.
 
-Waiters and reservations thus take turns, so clients that cannot make reservations also make
-progress.
+Some clients, such as those of old releases, cannot make reservations. A client that can make them
+sets ``Submission.may_reserve``. Which new locks must wait for a waiter depends on why its request
+was rejected:
+
+* If a lock blocked the request, all new conflicting locks must wait.
+* If only another queue entry blocked the request, only the locks of clients that can make
+  reservations must wait. This ensures that the other clients also make progress.
 
 The queue is advisory and exists only in memory. Losing it affects fairness but never correctness,
 because only locks and validation decide what commits. Replicas never consult the queue to compute
 the result of a log entry. Instead, the leader sets ``Submission.must_yield`` on a command that must
 wait, before it appends the command to the log.
 
-All times are in milliseconds, on the clock that timestamps the Raft log entries. Below feature
-level 5 (the cluster-wide format version) there are no reservations. A rejected read still becomes a
-waiter there, but a rejected write does not.
+All times are in milliseconds, on the clock that timestamps the Raft log entries.
+
+Below feature level 5 (the cluster-wide format version), there are no reservations, and only
+rejected reads become waiters.
 """
 
 from collections.abc import Iterable
@@ -44,15 +49,15 @@ from kvorum_server.kv.locks import LockTable
 from kvorum_server.kv.rejection import Rejection
 
 WAIT_MS_MIN, WAIT_MS_MAX = 500, 3000
-"""The minimum and maximum time for which a blocked request keeps its position in the lock queue
-while its client does not retry.
+"""The lower and upper bound (ms) on the timeout of a blocked request in the lock queue.
 
-Between these bounds, the time is normally twice the longest interval between the client's retries.
+The timeout restarts each time the client retries the request. When the timeout expires, other
+requests may go first.
 """
 
 TURN_ATTEMPTS_MAX = 8
-"""The number of further attempts for which a request keeps its position in the lock queue, after it
-had to wait for another queue entry. Attempts that must wait again do not count.
+"""The number of retries for which a request keeps its priority in the lock queue, after it has had
+to let another request go first.
 
 The limit prevents a request that keeps failing from blocking the others forever.
 """
@@ -86,11 +91,12 @@ a blocked request. Blocked requests with equal footprints share one entry.
 
 @dataclass(slots=True)
 class QueueEntry:
-    """A position in the queue of requests that wait for locked keys. It belongs either to a request
-    that a lock has blocked, or to a transaction that has asked in advance for priority on its keys
-    (a reservation).
+    """An entry in the queue of requests that wait for locked keys.
 
-    The entry expires at ``until``, in milliseconds on the Raft group's clock.
+    The entry represents either a blocked request or a reservation. A reservation gives a
+    transaction priority on the keys that it plans to use.
+
+    The entry expires at the Raft log timestamp ``until`` (ms).
     """
 
     name: Name
@@ -109,18 +115,18 @@ class QueueEntry:
     has_yielded: bool = False
     attempts_left: int = TURN_ATTEMPTS_MAX
     transaction: bytes = b""
-    """The id of the latest transaction that this queued request tried to prepare for commit, or
-    empty. Each retry is a new transaction.
+    """The id of the transaction whose commit removes this entry from the lock queue, or empty.
 
-    This queue entry is removed when that transaction commits.
+    A client uses a new id each time it retries a transaction. This is the most recently recorded
+    one.
     """
 
     # Reservations only.
     first_rank: int = 0
-    """A sequence number that records when this reservation reached the front of the lock queue, or
-    0 if it has not yet.
+    """The priority of this reservation of keys in the lock queue. A lower number goes first.
 
-    The reservation must still wait for conflicting requests with a lower sequence number.
+    The priority is assigned once no older reservation conflicts with this one. Until then, the
+    value is 0, which means no priority.
     """
     activated_at: int = 0
     barrier: int | None = None
@@ -140,12 +146,11 @@ class QueueEntry:
         return isinstance(self.name, bytes)
 
     def extend(self, log_time: int, intervals: int = 2) -> None:
-        """Postpone the expiry of this lock queue entry, so that it keeps its position until the
-        client retries. `log_time` is the current time (ms).
+        """Postpone the expiry of this lock queue entry, because its client has just sent the
+        request. `log_time` is the current time (ms).
 
-        The entry normally expires `intervals` retry intervals from now. For example, with 2
-        intervals and a client that retries every 400 ms, it expires in 800 ms. The lifetime never
-        shrinks, and stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
+        The new timeout is `intervals` times the time since the previous attempt. It is never
+        shorter than the previous timeout, and stays between ``WAIT_MS_MIN`` and ``WAIT_MS_MAX``.
         """
         duration = max(
             WAIT_MS_MIN, self.until - self.seen_at, intervals * (log_time - self.seen_at)
@@ -197,8 +202,11 @@ class LockQueue:
         return self._waiters > 0
 
     def record_result(self, command: Submission, result: bytes, log_time: int, level: int) -> None:
-        """Update the queue of requests that wait for locked keys from the encoded `result` of
-        `command`. Add the command if a lock blocked it, and remove it once it has completed.
+        """Update the lock queue after `command` was applied. `result` is the command's encoded
+        result.
+
+        A command that failed with a LOCKED error may be added to the queue. A command that has
+        completed is removed.
         """
         footprint = footprint_of_command(command)
         if footprint is None:
@@ -213,7 +221,8 @@ class LockQueue:
         elif entry is None or (entry.has_yielded and command.may_reserve):
             return
         elif entry.has_yielded and entry.attempts_left and not _is_final(command, decoded):
-            # Its reads from before it yielded are stale, so it needs further attempts.
+            # The keys that the request read before it had to wait may have changed, so it may need
+            # several attempts. Attempts that must wait again are handled above and do not count.
             entry.attempts_left -= 1
             entry.transaction = command.prepare.transaction.number or entry.transaction
             # A decision in another group and new reads may precede the next prepare.
@@ -223,11 +232,11 @@ class LockQueue:
             self._remove(entry)
 
     def wait(self, footprint: Footprint, log_time: int, *, has_yielded: bool = False) -> None:
-        """Add a request to the lock queue, because its keys are locked or reserved by a
-        transaction. A retry of the queued request has priority over newer reservations.
+        """Record in the lock queue that a request was rejected with LOCKED, so that the client's
+        retry gets priority. `footprint` holds the keys that the request reads and writes.
 
-        `footprint` holds the keys that the request reads and writes. The request is not queued if
-        the queue is full, or if it is blocked by a lock whose client has probably crashed.
+        Do nothing if the queue has no space for the request, or if the request is blocked by a lock
+        whose client has probably crashed.
         """
         # An abandoned lock is held until it times out. Queueing this request would block other
         # requests for all that time, and would not release the lock any sooner.
@@ -271,14 +280,13 @@ class LockQueue:
     # --- Reservations ---
 
     def reserve(self, request: Reserve, log_time: int, applied: int, last_index: int) -> bool:
-        """Create, renew or release a transaction's reservation of keys, which gives it priority
-        over later requests.
+        """Reserve keys for a transaction, so that the transaction has priority over later requests
+        for those keys. Return False if the transaction must still wait, and True otherwise.
 
-        Return False if the transaction must still wait for the keys, and True otherwise. `applied`
-        is this replica's last applied log index, and `last_index` is the end of its log.
+        Repeating the request renews the reservation. A request with a ``hold_ms`` of 0 cancels it.
 
-        Raise Rejection if the lock queue is full, or if a reservation to renew has expired or was
-        lost.
+        Raise Rejection if the lock queue is full, if a reservation to renew no longer exists, or if
+        the transaction would have to wait for a lock whose client has probably crashed.
         """
         ticket = request.ticket
         if not request.hold_ms:
@@ -327,9 +335,9 @@ class LockQueue:
         """Return whether the transaction with the lock queue entry `entry` may stop waiting. This
         requires that no conflicting request is ahead of it.
 
-        `activate` means that the transaction now wants to block other writers and use its keys. The
-        keys must then also be unlocked, and earlier writes must have been applied. In that case,
-        raise Rejection if the keys are locked by a client that has probably crashed.
+        If `activate` is true, the transaction is about to use its keys, so it also waits until they
+        are free of conflicting locks. Rejection is raised if the client that holds such a lock has
+        probably crashed.
         """
         if self._has_predecessor(entry, log_time):
             entry.barrier = None
@@ -339,7 +347,9 @@ class LockQueue:
             # Waiters go first. Once the client activates the reservation in another group, a
             # waiter that needs both groups could not finish, and the two would block each other.
             return entry.barrier is not None
-        # The barrier was the last log index when `entry` reached the front of the queue.
+        # The barrier was the end of the Raft log (`last_index`) when `entry` reached the front of
+        # the queue. Log entries up to the barrier may change the keys, so wait until this replica's
+        # last applied index (`applied`) reaches it.
         if entry.barrier is not None and applied >= entry.barrier and self._is_unlocked(entry):
             return True
         if self._is_blocked_by_abandoned_lock(entry.footprint, log_time):
@@ -354,8 +364,10 @@ class LockQueue:
         return False
 
     def _is_first(self, own: QueueEntry, log_time: int) -> bool:
-        """Return whether the reservation of keys `own` is first in line, which means that no older,
-        unexpired reservation conflicts with it. A reservation for a backup is always first.
+        """Return whether the lock queue entry `own` is the first to reserve its keys. That is the
+        case if no older, unexpired entry has reserved conflicting keys.
+
+        Always return True if `own` belongs to a backup.
         """
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(
@@ -400,8 +412,10 @@ class LockQueue:
         )
 
     def release(self, ticket: bytes) -> None:
-        """Release the keys that a transaction has reserved. `ticket` is the id of the reservation;
-        an unknown id is ignored.
+        """Cancel a transaction's reservation, which is its priority on a set of keys in the lock
+        queue. Locks are not affected.
+
+        `ticket` is the id of the reservation. An unknown id is ignored.
         """
         entry = self._entries.get(ticket)
         if entry is not None and not entry.is_released:
@@ -481,9 +495,9 @@ class LockQueue:
 
     def _candidates(self, footprint: Footprint) -> Iterable[QueueEntry]:
         """Yield the lock queue entries that might use the same keys as a request. `footprint` holds
-        the keys that the request reads and writes. Reservations that were already released are
-        skipped.
+        the keys that the request reads and writes.
         """
+        # Released reservations are never yielded: `release` removes them from both indexes below.
         if footprint.reads.ranges or footprint.writes.ranges:
             yield from (entry for entry in self._entries.values() if not entry.is_released)
             return
@@ -542,12 +556,13 @@ class LockQueue:
 
 
 def _may_block_locks(command: Submission, level: int) -> bool:
-    """Return whether `command`, after a lock has blocked it, may be queued so that newer
-    transactions cannot lock its keys before it is retried.
+    """Return whether new transactions may be made to wait for `command`, which has failed because
+    its keys were locked.
 
-    `level` is the cluster's feature level. Older levels do not support queueing writes.
+    `level` is the cluster-wide format version.
     """
     if command.WhichOneof("command") in PLAIN_WRITES:
+        # Older format versions do not support writes in the lock queue.
         return level >= RESERVATION_LEVEL
     # Writing transactions could wait for each other across groups. They reserve instead.
     return command.HasField("prepare") and not command.prepare.part.writes

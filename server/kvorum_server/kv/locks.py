@@ -1,9 +1,11 @@
 """The locks that prepared transactions hold until they finish.
 
 A prepared transaction holds an *exclusive* lock on every key that it will write and a *shared* lock
-on every key and range that it has read. Locks apply to other transactions and also to plain puts,
-gets and lease expiry. A conflicting request is rejected as LOCKED instead of waiting, so deadlocks
-are impossible.
+on every key and range that it has read.
+
+Locks block not only other transactions, but also plain puts and gets. A conflicting request is
+rejected as LOCKED instead of waiting, so deadlocks are impossible. If a lease expires, the deletion
+of its locked keys is postponed until they are unlocked.
 """
 
 from collections.abc import Iterator
@@ -12,10 +14,10 @@ from kvorum_proto.command_pb2 import ErrorCode, Operation, TransactionPart
 from kvorum_server.kv.rejection import Rejection
 
 NOW = 1 << 64
-"""A timestamp that is later than any real one.
+"""A placeholder for the start time of a read, which is later than any real timestamp.
 
-A single-key read ignores the write locks that were acquired after it started. Pass this value as
-the start time to ignore none.
+With this value as `asked_at`, ``may_read`` treats every existing write lock as older than the read.
+Any write lock on the key therefore blocks the read.
 """
 
 TO_THE_END = b"\x00"
@@ -187,8 +189,8 @@ def locked() -> Rejection:
 
 
 def yielded() -> Rejection:
-    """Return the LOCKED error that makes a command retry later, because an earlier request is
-    waiting for the same keys and has priority.
+    """Return the Rejection for a command that must let an earlier request for the same keys go
+    first. The error code is LOCKED.
     """
     rejection = Rejection(
         ErrorCode.LOCKED, "an earlier request is waiting for these keys; try again"

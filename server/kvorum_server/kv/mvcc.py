@@ -376,12 +376,12 @@ class Versions:
 
         `old` holds that value and its metadata, and `mod` is the revision that wrote it. `escaped`
         is the key in its storage encoding.
-
-        Every readable version has either a current row or a history row, never both.
         """
         self.superseded_bytes += len(old)
         if self.recent is not None:
             self.replaced[escaped, revision] = old
+        # The old version moves from the table of current values to the history table. The caller
+        # overwrites or deletes the key's current row, so a version is never in both tables.
         row_key = self._history_prefix + escaped + REVISION.pack(mod)
         # The watch event of revision `mod` already contains the value, so a pointer to it is
         # normally enough. Compaction copies the value into this row before it deletes that event.

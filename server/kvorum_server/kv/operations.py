@@ -116,7 +116,8 @@ class Operations:
     def check_written(self, key: bytes) -> None:
         """Raise Rejection if the current txn has already written `key`.
 
-        This catches the duplicate writes that cannot be detected before the txn runs.
+        This check is for keys that are known only when the txn runs, such as a generated key or the
+        keys of a revoked lease.
         """
         if self._versions.has_written(key):
             raise Rejection(ErrorCode.INVALID_REQUEST, "the transaction writes a key twice")
@@ -289,8 +290,10 @@ class Operations:
 
     def check_compare(self, compare: Compare) -> None:
         """Raise a LOCKED error if a cross-partition transaction holds a write lock on a key that
-        the condition `compare` reads. That transaction may already have changed the key.
+        the condition `compare` reads.
         """
+        # The transaction may have committed in another partition without its writes being applied
+        # here yet. The stored value of a locked key may therefore be out of date.
         if self._locks.held:
             self._locks.check_read_range(compare.key, compare.range_end)
 
@@ -354,8 +357,10 @@ def compacted(versions: Versions, revision: int) -> Rejection:
 
 
 def _spend(budget: Budget, version: bytes) -> None:
-    """Subtract the size of `version`, a key's previous value that will be returned to the client,
-    from the response size allowed by `budget`. Raise Rejection if the response would be too large.
+    """Count a key's previous value towards the response size limit in `budget`. Raise Rejection if
+    the response would be too large.
+
+    `version` is the encoded value with its metadata.
     """
     if not budget.take(len(version)):
         raise Rejection(

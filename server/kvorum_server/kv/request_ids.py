@@ -177,8 +177,8 @@ class RequestIds:
         return FULL if self._bytes >= self._bytes_max else None
 
     def _result_of_any_user(self, request: RequestId) -> bytes | None:
-        """Search the cached results of all users for the command with the request id `request`.
-        Return the first match, or None if there is none.
+        """Return the result that was stored for an earlier attempt of `request`, whichever user
+        sent that attempt. Return None if there is no such result.
         """
         id_prefix = _id_prefix(request)
         after = id_prefix[:-1] + bytes([id_prefix[-1] + 1])

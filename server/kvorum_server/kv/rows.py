@@ -25,10 +25,13 @@ Terms in this list:
   is the highest revision that an entry created.
 * An *event* is a change to one key, as delivered to watches. *Previous* is the revision of the
   value that the change replaced.
+* A *chunk* is one row of the event table. The events of one entry are packed into one or more
+  numbered chunks.
 * A *version* is a header followed by a key's value. The header holds the create and mod revisions,
-  the version counter, the lease id, and the chunk and offset of the event that wrote the value.
-* A *summary* is the start of such a header. It refers to a version in the large table (see
-  ``large_values``).
+  the key's write counter (etcd's ``version`` field), the lease id, and the chunk number and offset
+  of the event that wrote the value.
+* A *summary* holds only the first four fields of that header. If a value is large, the current
+  table holds a summary, and the large table holds the version (see ``large_values``).
 * An *owner* is the id of the user that created a session or lease. It is absent if there was no
   authenticated user.
 * *acknowledged_below* is the sequence number below which a session's client has received all
@@ -43,16 +46,17 @@ Terms in this list:
   its outcome.
 * The *cleanup cursor* records how far compacted history has been deleted.
 
-The events of one entry are packed into one or more rows, called *chunks*. A current row and its
-event contain identical copies of the version. A delete creates an event with version counter 0 and
-no value.
+A current row and its event contain identical copies of the version. A delete creates an event with
+write counter 0 and no value.
 
 A value is stored at most twice: as the current version and in its event. When the value is
 replaced, its history row normally holds only a *pointer*: the chunk and offset of that event, and
 the revision that replaced the value.
 
-Event rows are keyed by the last revision of their entry. To follow a pointer, find the first event
-row at or after the value's revision, which identifies the entry. Then use the chunk and offset.
+Following a pointer takes two steps, because event rows are keyed by the last revision of their
+entry. First, scan the event table from the revision that wrote the value. The first row found
+belongs to the entry that wrote the value. Second, read the event at the pointer's chunk number and
+offset within that entry.
 
 Compaction may need to delete an event whose value is still readable. It first replaces the pointer
 with an *inline* copy of the version (see ``compaction``).
@@ -124,7 +128,10 @@ number that the client has not acknowledged, and the number of results.
 """
 
 SESSION_RESULT = struct.Struct(">QI")
-"""The header of a result in a session row: its sequence number and length."""
+"""The ``struct`` format of the header that precedes each stored result of a client's command.
+
+The fields are the command's sequence number in the client's session, and the length of the result.
+"""
 
 LEASE_ID = struct.Struct(">Q")
 """The layout of a lease id within a storage key."""
@@ -137,13 +144,16 @@ whether the server created it for a single put with a TTL.
 """
 
 OWNER = struct.Struct(">Q")
-"""The optional suffix of a session or lease row: the number of the user that owns it."""
+"""The ``struct`` format of the owner's user id, an optional last field of a stored session or
+lease.
+"""
 
 PREPARED_ROW = struct.Struct(">Q")
 """The layout of the header of a stored prepared transaction. Its only field is the timestamp (ms)
 of the Raft log entry that acquired the transaction's locks.
 
-The ``Prepare`` message follows. Each increment in it is replaced by a put of the resulting value.
+The ``Prepare`` message follows the header. If the transaction increments a key, the stored message
+contains a put of the resulting number instead.
 """
 
 DECIDED_KEY = struct.Struct(">Q16s")
@@ -162,9 +172,10 @@ confirmed the outcome, each packed with ``PARTICIPANT``.
 PARTICIPANT = struct.Struct(">I")
 
 REQUEST_PERIOD = struct.Struct(">Q")
-"""The layout of the time period that starts the storage key of a request id.
+"""The ``struct`` format of a period number, which precedes a request id in its storage key.
 
-The period is the timestamp of the request's Raft log entry, divided by ``request_id_retention_ms``.
+The period number is the timestamp of the request's Raft log entry, divided by
+``request_id_retention_ms``.
 """
 
 REQUEST_BYTES = struct.Struct(">Q")

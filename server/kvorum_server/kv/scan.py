@@ -1,11 +1,13 @@
-"""Range reads, in bounded steps.
+"""Reads ranges of keys in small steps, so that a large range does not block the node.
 
-A page has at most ``limit`` items and a bounded size, and includes the key at which to continue. A
-count or a read at a past revision may still visit many rows, so the work is split into steps. Each
-call of ``advance`` reads ``scan_slice_rows`` rows from an engine snapshot, and each KiB of a row
-counts as one more row. Most pages need only one step.
+A range query returns one *page* of keys and values, which is limited in count and size. If keys
+remain, the result's ``next_key`` is the first key that did not fit. To continue a reverse scan,
+request a range that ends just above ``next_key``.
 
-A reverse scan reports the next *lower* key. Continue with a range that ends just above that key.
+Some queries visit many stored rows even though their result is small, such as count-only queries
+and reads at a past revision. ``RangeScan`` therefore reads a snapshot of the storage engine in
+steps of at most ``scan_slice_rows`` rows. A step reads fewer rows if they are large. Most queries
+need only one step.
 """
 
 from collections.abc import Callable, Iterator
@@ -88,10 +90,10 @@ class Page:
     )
 
     def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
-        """Create an empty page of range results. `budget` limits its items and bytes, and may be
-        None only for a count-only query.
+        """Create an empty page of results for the range query `query`.
 
-        A count is not paged: it covers the whole range.
+        `budget` limits the number and total size of the items. It may be None only for a count-only
+        query, which returns no items.
         """
         assert query.count_only or budget is not None, "a page of items needs a budget"
         self.result = result
@@ -101,6 +103,7 @@ class Page:
         self._budget = budget
         self._count_only = query.count_only
         self._keys_only = query.keys_only
+        # A count-only query ignores `limit`. The value -1 means no limit.
         self._limit_left = query.limit if query.limit and not query.count_only else -1
 
     def take(self, escaped: bytes, version: bytes) -> bool:
@@ -159,6 +162,7 @@ class RangeScan:
             if found is not None:
                 if not self._page.take(*found):
                     break
+                # Each full KiB of a row counts as one more row towards the limit of this step.
                 rows_left -= len(found[1]) // ROW_BYTES
             rows_left -= 1
             if rows_left <= 0:

@@ -1,4 +1,4 @@
-"""Transfers the bodies of one REST request and its response."""
+"""Reads the body of a REST request from the client, and sends the response."""
 
 import asyncio
 import base64

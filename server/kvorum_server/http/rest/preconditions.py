@@ -38,8 +38,9 @@ class Tags:
 
 
 def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags | None:
-    """Parse the entity tags in the HTTP header named `header`. Return None if it is absent, and
-    raise InvalidRequest if it is malformed. Tags that are not revisions never match.
+    """Parse the HTTP header named `header`, which holds ``*`` or a list of revisions as ETags.
+
+    Return None if the header is absent. Raise InvalidRequest if it is malformed.
     """
     if header not in request.headers:
         return None
@@ -53,6 +54,7 @@ def parse_tags(request: web.Request, header: str, *, accepts_weak: bool) -> Tags
             f"the header {header} is {text[:40]!r}; it must be * or up to {TAGS_MAX} revisions in "
             'double quotes, such as "7"'
         )
+    # Ignore a tag that is not a revision number, because it cannot be the ETag of any key.
     usable = (tag for weak, tag in tags if REVISION.fullmatch(tag) and (accepts_weak or not weak))
     return Tags(frozenset(map(int, usable)))
 
