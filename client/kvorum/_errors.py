@@ -1,7 +1,8 @@
 """The exceptions of this library; docs/reference/errors.md explains how to handle them.
 
 `UnknownOutcome` means that a write may or may not have been applied. Any other error means that the
-request changed nothing.
+request changed nothing. The exceptions are `put_many` and `delete_range`, which consist of
+independent writes: if one is rejected, others may have succeeded.
 
 Socket errors never escape. Session errors (SESSION_EXPIRED, STALE_SEQUENCE, WINDOW_EXCEEDED) and
 leadership errors (NOT_LEADER, UNCERTAIN) are handled internally, and reach the caller only as
