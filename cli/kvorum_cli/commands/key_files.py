@@ -43,9 +43,9 @@ class Entry(NamedTuple):
     ttl: float | None = None
     """The seconds until the key expires, or None if it does not expire."""
     lease: str = ""
-    """A label for the key's lease. On import, keys with a TTL and the same label share one lease.
+    """A label for the key's lease. On import, keys with the same label and a TTL share one lease.
 
-    The label is empty if the key has its own TTL or never expires.
+    The label is empty if the key never expires, or if it was written with `ttl` instead of `lease`.
     """
 
 

@@ -123,7 +123,9 @@ def mirror(prefix: str, exclude: tuple[str, ...], **options: Any) -> None:
 
 def _check_options(options: Mapping[str, Any]) -> None:
     if options["verify"] and (options["once"] or options["overwrite"]):
-        raise click.UsageError("--verify writes nothing; omit --once and --overwrite")
+        raise click.UsageError(
+            "--verify writes nothing, so it cannot be combined with --once or --overwrite"
+        )
     chosen = settings()
     for field in ("user", "password_file", *TLS_OPTIONS):
         if getattr(chosen, field) is not None:

@@ -435,7 +435,7 @@ class KeyValue:
             if not any(option in str(error) for option in TXN_ONLY_LIMITS):
                 raise
             raise LimitExceeded(
-                f"{error}; for a txn of this size, use kv.transaction(), which has a higher limit"
+                f"{error}; for a txn of this size, use kv.transaction() instead of kv.txn()"
             ) from None
         await complete_reads(self._caller, route, submission.txn, response, deadline=deadline)
         return txn_result(response, txn)

@@ -136,10 +136,10 @@ async def dial(
 async def _open(
     address: str, frame_bytes_max: int, tls: Tls | None, server_name: str
 ) -> tuple[grpc.aio.Channel, Names]:
-    """Open a gRPC channel to `address`, and return it together with a `Names` object.
+    """Open a gRPC channel to `address`, and return (channel, names in the server's certificate).
 
-    If `server_name` is ANY_NODE, TLS accepts the certificate of any node of the cluster, and the
-    `Names` object has the node name from that certificate. Otherwise the object is empty.
+    The names are read only if `server_name` is ANY_NODE, which makes TLS accept the certificate of
+    any node of the cluster. Otherwise they are empty.
     """
     names = Names()
     if tls is not None and server_name == ANY_NODE:  # gRPC requires a specific server name

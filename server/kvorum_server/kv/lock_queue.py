@@ -367,7 +367,7 @@ class LockQueue:
         """Return whether the lock queue entry `own` is the first to reserve its keys. That is the
         case if no older, unexpired entry has reserved conflicting keys.
 
-        Always return True if `own` belongs to a backup.
+        The reservation that a running backup makes always counts as first.
         """
         # A backup's reservation always goes first, to avoid a deadlock (see `_ahead`).
         return own.footprint.is_backup or not any(

@@ -61,14 +61,13 @@ class ConnectionWatches:
         return None if self.identity is None else self.identity.number
 
     def reached(self, group: GroupId, end: Position) -> tuple[Position, int]:
-        """Return the progress of this connection's watches on the Raft group `group`, as (position,
-        watch id).
+        """Return the progress of this connection's watches on the Raft group `group`.
 
-        Every watch up to and including that id has received all its events before that position.
-        The result guarantees nothing for watches with higher ids.
+        The result is (position, watch id), where a position is (revision, index within the
+        revision). Every watch up to and including that id has received all its events before that
+        position. Newer watches are left out if they were created after the position.
 
-        A position is (revision, index within the revision). `end` is the position after the group's
-        newest event; the returned position is at most `end`.
+        `end` is the position after the group's newest event, and is the highest possible result.
         """
         watches = [watch for of, watch in self.watches.values() if of == group]
         positions = [

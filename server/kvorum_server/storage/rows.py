@@ -78,7 +78,7 @@ class DamagedRows(StorageError):
     """
 
     def __init__(self, space: int, reason: str) -> None:
-        super().__init__(f"the stored data of a replica is damaged (key prefix {space}): {reason}")
+        super().__init__(f"the stored data of a replica is damaged (storage id {space}): {reason}")
         self.space = space
         self.reason = reason
 

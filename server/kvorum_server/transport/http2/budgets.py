@@ -53,9 +53,7 @@ class RequestBudget:
         self.bytes_max = bytes_max
         self.used_bytes = 0
         self._started_at: dict[PendingRequest, float] = {}
-        """Maps each call whose request holds memory to the time (seconds) since which it has held
-        that memory. The oldest call comes first.
-        """
+        """The time, in seconds, at which each request began to hold memory; oldest first."""
         self._inflatable_bytes = INFLATED_BYTES_PER_TICK
 
     def grow(self, request: PendingRequest, added_bytes: int, now: float) -> None:
