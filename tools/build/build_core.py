@@ -49,7 +49,16 @@ MODULES = (
     *("etcd/direct_calls", "etcd/keyspace", "etcd/selection", "etcd/writes"),
 )
 
-MYPY_OPTIONS = ("--ignore-missing-imports",)
+MYPY_CONFIG = """\
+[mypy]
+ignore_missing_imports = True
+
+[mypy-kvorum.*]
+follow_imports = skip
+"""
+"""The client library is not compiled. During an upgrade, mypy would find the release that is still
+installed, and reject the server's calls to newer functions.
+"""
 COMPILERS_MAX = 8
 """The maximum number of parallel compilers; each uses a few hundred megabytes."""
 
@@ -74,9 +83,14 @@ def main() -> None:
                 super().build_extensions()
 
     paths = [Path(f"kvorum_server/{module}.py") for module in MODULES]
+    config = Path("mypy.ini")
+    config.write_text(MYPY_CONFIG, encoding="utf-8")
     # Compiled code spends most of its time in CPython, so -O2 would only slow down the build.
     extensions = mypycify(
-        [*MYPY_OPTIONS, *map(str, paths)], opt_level="1", debug_level="0", multi_file=True
+        [f"--config-file={config}", *map(str, paths)],
+        opt_level="1",
+        debug_level="0",
+        multi_file=True,
     )
     for extension in extensions:
         extension.extra_compile_args = [*extension.extra_compile_args, "-fvisibility=hidden"]

@@ -5,6 +5,7 @@ wheel.
 """
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -75,6 +76,28 @@ def test_build_deletes_its_temporary_directory(mode: str, tmp_path: Path) -> Non
     done = build(tmp_path, CC="no-such-compiler", KVORUM_COMPILE=mode, TMPDIR=str(temporary))
     assert "no C compiler" in done.stderr
     assert not list(temporary.iterdir())
+
+
+@pytest.mark.slow
+def test_type_check_of_the_build_ignores_an_installed_older_client(tmp_path: Path) -> None:
+    """mypyc compiles only code that passes mypy, also when pip is upgrading another release."""
+    installed = tmp_path / "site/kvorum"
+    installed.mkdir(parents=True)
+    for name in ("py.typed", "__init__.py", "_types.py"):
+        (installed / name).touch()
+    for package in ("server/kvorum_server", "proto/kvorum_proto"):
+        shutil.copytree(ROOT / package, tmp_path / Path(package).name)
+    config = runpy.run_path(str(ROOT / "tools/build/build_core.py"))["MYPY_CONFIG"]
+    (tmp_path / "mypy.ini").write_text(config)
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", "kvorum_server/gateway/node_client.py"],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(installed.parent)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout
 
 
 def test_mypyc_failure_builds_pure_wheel(tmp_path: Path) -> None:
