@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient, DiskFull, KvorumError
+from kvorum import AsyncClient, DiskFull, KvorumError, UnknownOutcome
 from tests.chaos.disks import Disk
 from tests.chaos.network import sweep
 from tests.chaos.permission import need_namespaces
@@ -54,6 +54,8 @@ async def write_is_rejected(kv: AsyncClient) -> bool:
         await kv.put("key", "new", timeout=1.0)
     except DiskFull as error:
         return "delete keys or compact" in str(error)
+    except UnknownOutcome:  # the write was in flight when a full leader transferred its leadership
+        return False
     return False
 
 
