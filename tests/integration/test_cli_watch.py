@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.exits import Exit
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, reusable_cluster, running_cluster
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster, reusable_cluster, running_cluster
 from tests.kit.shell import Shell, line_of, started
 
 
@@ -160,9 +160,11 @@ def test_exec_command_receives_signals_after_output_is_closed(
         assert not (tmp_path / "end").exists()
 
 
-def test_watch_from_a_compacted_revision_fails(kvorum: Shell) -> None:
+def test_watch_from_a_compacted_revision_fails(kvorum: Shell, cluster: Cluster) -> None:
     revision = kvorum.json("put", "compacted", "1")["revision"]
     kvorum("compact", str(revision))
+    # A follower that has not applied the compaction yet can still serve the watch.
+    asyncio.run(cluster.caught_up())
     assert "was compacted" in kvorum("watch", "compacted", "--from", "1", code=5)
 
 

@@ -263,6 +263,15 @@ class Cluster:
             return 0
         return next((one.applied for one in status.groups if one.group == group), 0)
 
+    async def caught_up(self) -> None:
+        """Wait until all nodes have applied every acknowledged write of partition 1."""
+
+        async def have_same_index() -> bool:
+            indexes = [await self.applied(node) for node in self.nodes]
+            return min(indexes) == max(indexes) > 0
+
+        await eventually(have_same_index, "all nodes have caught up")
+
 
 @contextlib.asynccontextmanager
 async def running_cluster(
