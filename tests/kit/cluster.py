@@ -19,17 +19,35 @@ from pathlib import Path
 from typing import ClassVar, Self
 
 from kvorum import TLS, AsyncClient, Client, KvorumError, LeaseNotFound, NodeStatus, Transport
-from kvorum.testing._ports import reserve_ports
+from kvorum.testing import _ports
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
 WAIT_TIMEOUT_SECONDS = 30.0
 POLL_SECONDS = 0.02
+PORT_SHARES_MAX = 32
+CONSECUTIVE_PORTS_MAX = 100
+
+
+def _ports_of_this_worker() -> range:
+    """Return the ports that no other pytest-xdist worker uses.
+
+    A port is unbound until its node starts, and while that node is stopped. Workers with a common
+    range would choose each other's ports at those times.
+    """
+    shares = min(int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")), PORT_SHARES_MAX)
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    size = len(_ports.PORTS) // shares
+    first = worker % shares * size
+    return _ports.PORTS[first : first + size - CONSECUTIVE_PORTS_MAX]
+
+
+_ports.PORTS = _ports_of_this_worker()
 
 
 def free_ports(count: int) -> range:
     """Return `count` consecutive free ports that this process has not used recently."""
     with contextlib.ExitStack() as reservations:
-        return reserve_ports(count, reservations)
+        return _ports.reserve_ports(count, reservations)
 
 
 _bound_socket = socket.socket()
