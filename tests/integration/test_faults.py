@@ -68,7 +68,7 @@ async def test_leader_crash_with_mixed_transports_is_linearizable(tmp_path: Path
                 victim.kill()
                 assert await cluster.leader() is not victim
                 victim.start(*([] if victim is first else ["--peer-transport", "grpc"]))
-                await _caught_up(cluster)
+                await cluster.caught_up()
     finally:
         cluster.end()
     history.check()
@@ -98,7 +98,7 @@ async def test_leader_crash_behind_http2_proxies_is_linearizable(tmp_path: Path)
                 victim.kill()
                 assert await cluster.leader() is not victim
                 start(victim)
-                await _caught_up(cluster)
+                await cluster.caught_up()
         finally:
             cluster.end()
     history.check()
@@ -116,7 +116,7 @@ async def test_leader_crash_under_load_is_linearizable(consensus: str, tmp_path:
             successor = await cluster.leader()
             assert successor is not victim
             victim.start()
-            await _caught_up(cluster)
+            await cluster.caught_up()
     history.check()
 
 
@@ -186,7 +186,7 @@ async def test_follower_behind_the_compacted_log_receives_a_snapshot(
 
             await eventually(cut, "the leader has compacted its log")
             behind.start()
-            await _caught_up(cluster)
+            await cluster.caught_up()
             assert "snapshot installed" in behind.log
         async with AsyncClient(behind.address) as direct_client:
             stale = [item async for item in direct_client.scan(prefix="missed/", max_staleness=60)]
@@ -203,7 +203,7 @@ async def test_paused_leader_serves_no_stale_reads(
         paused.signal(signal.SIGSTOP)
         await asyncio.sleep(3.0)
         paused.signal(signal.SIGCONT)
-        await _caught_up(cluster)
+        await cluster.caught_up()
     history.check()
 
 
@@ -216,7 +216,7 @@ async def test_rolling_restart_under_load_exits_cleanly_and_is_linearizable(
             node.signal(signal.SIGTERM)
             assert await asyncio.to_thread(node.wait) == 0
             node.start()
-            await _caught_up(cluster)
+            await cluster.caught_up()
     history.check()
 
 
@@ -231,7 +231,7 @@ async def test_write_quorum_two_of_five_needs_four_nodes_to_elect(tmp_path: Path
     async with running_cluster(tmp_path, 5, options=chosen) as cluster, cluster.client() as kv:
         leader = await cluster.leader()
         witness, *others = (node for node in cluster.nodes if node is not leader)
-        await _caught_up(cluster)
+        await cluster.caught_up()
         for node in others:
             node.kill()
         written = {b"%d" % number: b"%d" % (number * number) for number in range(200)}
@@ -253,15 +253,3 @@ async def test_write_quorum_two_of_five_needs_four_nodes_to_elect(tmp_path: Path
 async def _is_leader(cluster: Cluster, node: NodeProcess) -> bool:
     status = await cluster.status(node)
     return status is not None and "leader" in {one.role for one in status.groups if one.group}
-
-
-async def _caught_up(cluster: Cluster) -> None:
-    """Wait until every node has applied the leader's current applied index."""
-    leader = await cluster.leader()
-    index = await cluster.applied(leader)
-
-    async def all_have_applied() -> bool:
-        applied = [await cluster.applied(node) for node in cluster.nodes]
-        return min(applied) >= index
-
-    await eventually(all_have_applied, f"all nodes have applied entry {index}")

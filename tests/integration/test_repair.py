@@ -39,13 +39,7 @@ async def has_all_keys(client: AsyncClient) -> bool:
 async def fill(cluster: Cluster) -> None:
     async with cluster.client() as client:
         await client.put_many({f"key {number}": "v" for number in range(WRITES)})
-    leader = await cluster.leader()
-    last = await cluster.applied(leader)
-
-    async def all_have_applied() -> bool:
-        return all([await cluster.applied(node) >= last for node in cluster.nodes])
-
-    await eventually(all_have_applied, "every node has applied everything")
+    await cluster.caught_up()
 
 
 async def in_log(node: NodeProcess, pattern: str) -> None:

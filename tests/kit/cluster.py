@@ -282,13 +282,13 @@ class Cluster:
         return next((one.applied for one in status.groups if one.group == group), 0)
 
     async def caught_up(self) -> None:
-        """Wait until all nodes have applied every acknowledged write of partition 1."""
+        """Wait until every node has applied the leader's current applied index."""
+        index = await self.applied(await self.leader())
 
-        async def have_same_index() -> bool:
-            indexes = [await self.applied(node) for node in self.nodes]
-            return min(indexes) == max(indexes) > 0
+        async def all_have_applied() -> bool:
+            return min([await self.applied(node) for node in self.nodes]) >= index
 
-        await eventually(have_same_index, "all nodes have caught up")
+        await eventually(all_have_applied, f"all nodes have applied entry {index}")
 
 
 @contextlib.asynccontextmanager
