@@ -123,6 +123,9 @@ async def test_revocation_ends_watches_on_every_node_and_outlives_the_user(
             await root.add_user("team", roles=["team"])
             for node in cluster.nodes:
                 await expect_status_error(lost, node, "is revoked")
+            # Read first: a write in flight when a node closes the connection has no known outcome.
+            with pytest.raises(Unauthenticated, match="is revoked"):
+                await thief.get("team/a")
             with pytest.raises(Unauthenticated, match="is revoked"):
                 await thief.put("team/a", "2")
         async with cluster.certified("team") as team:

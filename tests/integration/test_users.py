@@ -17,6 +17,7 @@ from kvorum import (
     Unauthenticated,
     Unavailable,
 )
+from kvorum_server.types import CATALOG_GROUP
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, run_program
 from tests.kit.fork_server import SERVER
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
@@ -51,6 +52,8 @@ async def test_revoked_permission_is_enforced_on_every_node(tmp_path: Path) -> N
                 return False
 
             await eventually(is_refused, "a stale read is also rejected")
+        await cluster.caught_up(CATALOG_GROUP)  # any node may lead the group that gets the writes
+        for client in clients:
             with pytest.raises(PermissionDenied):
                 await client.put("team/a", "2")
             await client.close()
@@ -87,14 +90,18 @@ async def test_password_change_invalidates_existing_connections(tmp_path: Path) 
         await team.put("team/a", "1")
         await root.set_password("team", "another one")
 
-        async def is_unknown() -> bool:
+        # Poll with a read: a write in flight when the node closes the connection has an unknown
+        # outcome.
+        async def is_rejected() -> bool:
             try:
-                await team.put("team/a", "2")
+                await team.get("team/a")
             except Unauthenticated:
                 return True
             return False
 
-        await eventually(is_unknown, "the old password is rejected")
+        await eventually(is_rejected, "the old password is rejected")
+        with pytest.raises(Unauthenticated):
+            await team.put("team/a", "2")
         async with AsyncClient(
             cluster.endpoints, tls=cluster.ca, user="team", password="another one"
         ) as again:

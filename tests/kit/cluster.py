@@ -281,12 +281,13 @@ class Cluster:
             return 0
         return next((one.applied for one in status.groups if one.group == group), 0)
 
-    async def caught_up(self) -> None:
-        """Wait until every node has applied the leader's current applied index."""
-        index = await self.applied(await self.leader())
+    async def caught_up(self, group: int = 1) -> None:
+        """Wait until every node has applied as much of the log of `group` as its leader has now."""
+        while not (index := await self.applied(await self.leader(group), group)):
+            continue  # the leader did not respond in time
 
         async def all_have_applied() -> bool:
-            return min([await self.applied(node) for node in self.nodes]) >= index
+            return min([await self.applied(node, group) for node in self.nodes]) >= index
 
         await eventually(all_have_applied, f"all nodes have applied entry {index}")
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from kvorum import TLS, AsyncClient
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
+from kvorum_server.types import CATALOG_GROUP
 from tests.kit.certificates import Authority
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Cluster
 
@@ -62,7 +63,7 @@ class GuardedCluster(Cluster):
         return TLS(files.ca, files.certificate, files.key)
 
     async def ready(self) -> None:
-        """Create the users and roles, and enable auth."""
+        """Create the users and roles, enable auth, and wait until every node enforces it."""
         async with self.certified("root") as kv:
             while (await kv.membership()).level < USERS_LEVEL:
                 pass  # A cluster with `--initial-level 4` reaches that level through its log.
@@ -79,6 +80,7 @@ class GuardedCluster(Cluster):
             await kv.add_user("root", password=PASSWORD, roles=["everything"])
             await kv.enable_auth()
             await kv.put("ready", "yes")
+        await self.caught_up(CATALOG_GROUP)
 
 
 @contextlib.asynccontextmanager

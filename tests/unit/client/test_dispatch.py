@@ -21,6 +21,7 @@ from kvorum._errors import (
     KvorumError,
     LimitExceeded,
     OutOfBounds,
+    Unauthenticated,
     Unavailable,
     UnknownOutcome,
     WrongCluster,
@@ -435,6 +436,19 @@ def test_close_reports_unknown_outcome_only_for_sent_writes() -> None:
     assert isinstance(error_of(sent), UnknownOutcome)
     assert isinstance(error_of(unsent), ClientClosed)
     assert isinstance(error_of(read), ClientClosed)
+
+
+def test_rejected_credentials_report_unknown_outcome_only_for_sent_writes() -> None:
+    setup = Setup()
+    sent = setup.put("a")
+    (request,) = setup.start()
+    unsent = setup.put("b")
+    read = setup.get("c")
+    setup.break_link(request.address, "the password has changed")
+    setup.dispatcher.unauthenticated("wrong password")
+    assert isinstance(error_of(sent), UnknownOutcome)
+    assert isinstance(error_of(unsent), Unauthenticated)
+    assert isinstance(error_of(read), Unauthenticated)
 
 
 def test_calls_expiring_together_fail_in_submission_order() -> None:
