@@ -37,8 +37,8 @@ async def test_disk_space_stays_bounded_under_endless_overwrites(tmp_path: Path)
             for item in newest.values()
         )
         for node in cluster.nodes:
-            status = await cluster.status(node)
-            assert status is not None
+            async with cluster.client() as kv:
+                status = await kv.status(node.address)
             group = status.groups[1]
             assert group.compacted_revision > group.revision // 2
             assert group.log_last - group.log_first < group.log_last // 2, "the log was compacted"

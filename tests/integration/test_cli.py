@@ -4,6 +4,7 @@ Subcommands run in this process to save startup time. `up` runs as a subprocess,
 management is what its tests check.
 """
 
+import asyncio
 import json
 import os
 import re
@@ -19,7 +20,7 @@ import pytest
 
 from kvorum_cli.main import run
 from kvorum_server.types import FEATURE_LEVEL
-from tests.kit.cluster import free_ports
+from tests.kit.cluster import Cluster, free_ports
 from tests.kit.shell import Shell
 
 PROGRAM = [sys.executable, "-c", "from kvorum_cli.main import main; main()"]
@@ -61,10 +62,13 @@ def test_binary_value_from_a_file_round_trips(kvorum: Shell, tmp_path: Path) -> 
     assert kvorum.json("get", "picture")["value_encoding"] == "base64"
 
 
-def test_old_revisions_can_be_read_until_they_are_compacted(kvorum: Shell) -> None:
+def test_old_revisions_can_be_read_until_they_are_compacted(
+    kvorum: Shell, cluster: Cluster
+) -> None:
     first = kvorum.json("put", "history", "old")["revision"]
     second = kvorum.json("put", "history", "new")["revision"]
     assert kvorum("get", "history", "--at", str(first)) == "old\n"
+    asyncio.run(cluster.caught_up())  # any replica may serve the stale read
     assert kvorum("get", "history", "--stale", "10") == "new\n"
     assert kvorum("compact", "--keep", "1") == (
         f"compacted: revision {second} is the oldest that can be read\n"

@@ -94,29 +94,29 @@ async def test_update_propagates_errors_from_the_function(kv: AsyncClient) -> No
     assert await kv.update("word", lambda old: "bye")
 
 
-async def test_update_with_unknown_outcome_is_not_retried(
-    cluster: Cluster, kv: AsyncClient
-) -> None:
-    leader = await cluster.leader()
-    calls: list[bytes | None] = []
+async def test_update_with_unknown_outcome_is_not_retried(tmp_path: Path) -> None:
+    # In the shared cluster, the leadership may be about to return to the preferred leader.
+    async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
+        leader = await cluster.leader()
+        calls: list[bytes | None] = []
 
-    def stop_leader(old: bytes | None) -> bytes:
-        calls.append(old)
-        leader.signal(signal.SIGSTOP)
-        return b"perhaps"
+        def stop_leader(old: bytes | None) -> bytes:
+            calls.append(old)
+            leader.signal(signal.SIGSTOP)
+            return b"perhaps"
 
-    change: Change = stop_leader
-    async with AsyncClient(cluster.endpoints, sessions=False) as sessionless:
-        await sessionless.put("unknown", "old")
-        try:
-            with pytest.raises(UnknownOutcome):
-                await sessionless.update("unknown", change, timeout=2)
-        finally:
-            leader.signal(signal.SIGCONT)
-    assert calls == [b"old"]
-    item = await kv.get("unknown")
-    assert item is not None
-    assert item.value in (b"old", b"perhaps")
+        change: Change = stop_leader
+        async with AsyncClient(cluster.endpoints, sessions=False) as sessionless:
+            await sessionless.put("unknown", "old")
+            try:
+                with pytest.raises(UnknownOutcome):
+                    await sessionless.update("unknown", change, timeout=2)
+            finally:
+                leader.signal(signal.SIGCONT)
+        assert calls == [b"old"]
+        item = await kv.get("unknown")
+        assert item is not None
+        assert item.value in (b"old", b"perhaps")
 
 
 # --- Counters ---

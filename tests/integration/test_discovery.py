@@ -169,6 +169,7 @@ def test_the_command_line_finds_a_cluster_by_name(
     names.name_nodes(cluster.nodes[0].address)
     kvorum = Shell(f"srv://{names.address}/{SERVICE}", capsysbinary)
     kvorum("put", "greeting", "hello")
+    asyncio.run(cluster.caught_up())  # any replica may serve the stale read
     assert kvorum("get", "greeting", "--stale", "60", "--balancing", "least_loaded") == "hello\n"
     nodes = kvorum.json("status")["nodes"]
     assert isinstance(nodes, list)

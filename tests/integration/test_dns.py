@@ -153,6 +153,8 @@ async def test_stub_resolver_fails_over_and_an_isolated_node_returns_servfail(
                 cluster.resolver(cluster.nodes[2:]).resolve(f"nodes.{ZONE}", "A", lifetime=1.0)
             except dns.resolver.NoNameservers as error:
                 return "SERVFAIL" in str(error)
+            except dns.resolver.LifetimeTimeout:
+                pass  # the node is stalled
             return False
 
         await eventually(lambda: asyncio.to_thread(is_refused), "the last node returns SERVFAIL")

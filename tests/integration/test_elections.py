@@ -183,10 +183,13 @@ async def test_member_rejoins_automatically_after_losing_its_lease(kv: AsyncClie
     party = kv.party("workers", ttl=TTL)
     async with party.join("sleeper") as presence:
         token = presence.token
+        # Only an observer is sure to see the empty party, because the member may rejoin first.
+        observed = party.observe()
+        await until(observed, ["sleeper"])
         (lease,) = await kv.leases()
         await kv.revoke_lease(lease.id)
-        assert await party.members() == ()
-        await until(party.observe(), ["sleeper"])
+        assert await anext(observed) == ()
+        await until(observed, ["sleeper"])
 
         async def knows_leader() -> bool:
             return presence.token > token

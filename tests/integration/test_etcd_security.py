@@ -500,6 +500,12 @@ async def test_revoked_permission_cancels_only_its_watch(guarded: GuardedCluster
     caller = Caller(guarded, await guarded.leader(), is_json=False)
     async with caller.channel, guarded.client() as kv:
         await kv.grant("team", "lent", read=True)
+
+        # The partition's leader may be a follower of the catalog, which stores the grant.
+        async def is_granted() -> bool:
+            return not await caller.outcome("team", "Range", key=b"lent")
+
+        await eventually(is_granted, "the node has applied the grant")
         watch = WatchClient(caller.stub, metadata=[("token", await caller.token("team"))])
         lent, kept = await watch.create(key=b"lent"), await watch.create(key=b"team/kept")
         await kv.revoke("team", "lent", read=True)

@@ -100,6 +100,8 @@ def test_errors_have_a_status_and_trailers(store: Store) -> None:
     newest = store.result(api.PutRequest(key=b"n", value=b"1")).revision
     with Client(store.cluster.endpoints) as kv:
         kv.compact(newest)
+    # A follower that has not applied the compaction yet can still serve the watch.
+    asyncio.run(store.cluster.caught_up())
     for request, error in (
         (api.PutRequest(), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
         (api.PutRequest(key=b"k", lease=5), ("NOT_FOUND", "LEASE_NOT_FOUND")),

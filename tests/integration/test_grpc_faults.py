@@ -317,7 +317,7 @@ async def test_relayed_watch_continues_when_its_partition_moves_to_the_node(tmp_
             await kv.drain_member(cluster.nodes[1].name)
 
             async def has_moved() -> bool:
-                return len((await cluster.status(cluster.nodes[1])).groups) == 1  # the catalog
+                return len((await kv.status(cluster.nodes[1].address)).groups) == 1  # the catalog
 
             await eventually(has_moved, "the second node holds no partition")
             await kv.put(relayed, "after")

@@ -52,8 +52,7 @@ async def log_time_passes(cluster: Cluster, seconds: float) -> None:
     """Wait until the partition's log time, which drives lease expiry, advances by `seconds`."""
 
     async def log_time() -> float:
-        status = await cluster.status(await cluster.leader())
-        assert status is not None
+        status = await kv.status((await cluster.leader()).address)
         return max(group.log_time_ms for group in status.groups if group.group == 1) / 1000
 
     async with cluster.client() as kv:

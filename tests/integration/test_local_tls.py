@@ -1,5 +1,6 @@
 """`kvorum up --tls` for a user without certificates, and the SDK against that cluster."""
 
+import asyncio
 import os
 import re
 import subprocess
@@ -11,7 +12,7 @@ import pytest
 
 from kvorum import TLS, AsyncClient, Client, Transport, Unauthenticated, Unavailable
 from kvorum_cli.certificates import make_ca, make_user
-from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, free_ports
+from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, eventually, free_ports
 from tests.kit.shell import KVORUM
 
 
@@ -156,7 +157,12 @@ def test_auth_enable_prevents_lockout_and_up_works_without_permissions(local: Lo
     )
     assert "nobody joined" in local.shell(f"{variables}; kvorum {grow}")
     assert "auth is disabled" in local.shell(f"{boss} auth disable")
-    assert local.shell("kvorum status").count("healthy") == 3
+
+    # A node that has not applied the change yet still rejects the removed user.
+    async def are_healthy() -> bool:
+        return local.shell("kvorum status").count("healthy") == 3
+
+    asyncio.run(eventually(are_healthy, "all nodes report their status without a login"))
 
 
 def test_cluster_grows_and_switches_tls_off_and_on(local: LocalTls) -> None:
