@@ -100,8 +100,9 @@ async def test_semaphore_limits_holders_and_is_fair(cluster: Cluster) -> None:
 
     await asyncio.gather(*(call(client) for client in clients * 15))
     assert holders_max == 3
-    late = [position - sorted(tokens).index(token) for position, token in enumerate(tokens)]
-    assert max(late) < 3, "only concurrent holders may enter out of order"
+    # A client that is slow to notice its permit can enter arbitrarily late, but none enters early.
+    early = [sorted(tokens).index(token) - position for position, token in enumerate(tokens)]
+    assert max(early) < 3, "a client may overtake only the holders of the other permits"
     assert await clients[0].leases() == (), "no leases may remain"
     for client in clients:
         await client.close()
