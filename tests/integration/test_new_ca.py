@@ -72,15 +72,19 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
     after = TLS(both, new / "ann.pem", new / "ann.key")
     only_new = TLS(new / "ca.pem", new / "ann.pem", new / "ann.key")
     node_directories = {node: tmp_path / f"of-{node.name}" for node in cluster.nodes}
+    # The client's files are rotated too, because it opens a new connection after an election.
+    of_ann = tmp_path / "of-ann"
+    rotated = TLS(of_ann / "ca.pem", of_ann / "own.pem", of_ann / "own.key")
+    owners = {"ann": of_ann} | {node.name: path for node, path in node_directories.items()}
 
     def certify(directory: Path) -> None:
-        for node, node_directory in node_directories.items():
+        for name, own_directory in owners.items():
             for end in ("key", "pem"):
-                install(directory / f"{node.name}.{end}", node_directory / f"own.{end}")
+                install(directory / f"{name}.{end}", own_directory / f"own.{end}")
 
     def trust(authorities: Path) -> None:
-        for node_directory in node_directories.values():
-            install(authorities, node_directory / "ca.pem")
+        for own_directory in owners.values():
+            install(authorities, own_directory / "ca.pem")
 
     async def is_forgotten() -> bool:
         return not any([await can_query(node.address, before) for node in cluster.nodes])
@@ -90,7 +94,7 @@ async def test_ca_is_rotated_on_a_running_cluster(tmp_path: Path) -> None:
     try:
         for node, node_directory in node_directories.items():
             node.start(*options(node_directory))
-        async with AsyncClient(cluster.endpoints, tls=before, timeout=WAIT_TIMEOUT_SECONDS) as kv:
+        async with AsyncClient(cluster.endpoints, tls=rotated, timeout=WAIT_TIMEOUT_SECONDS) as kv:
             await kv.put("step", "all know the old CA")
             assert not await can_query(cluster.nodes[0].address, after)
             trust(both)
