@@ -448,6 +448,7 @@ async def test_compaction_by_api_server_expires_old_resource_versions(
     with ApiServer(program, tmp_path, cluster.endpoints, options, tls).started() as second:
         await second.ready()
         await eventually(is_compacted, "the API server has compacted the history")
+        await cluster.caught_up()  # a lagging follower would still serve the watch below
         async with second.client() as client:
             for query in (
                 {"continue": page["metadata"]["continue"]},

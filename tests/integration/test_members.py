@@ -121,10 +121,11 @@ async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> Non
     assert process.stdout is not None
     first, second = await process.stdout.readline(), await process.stdout.readline()
     assert first.decode() == f"{name} may join; start it with an empty --data directory:\n"
+    assert process.stderr is not None
+    assert f"waiting for {name} to be started" in (await process.stderr.readline()).decode()
     await newcomer(cluster, directory, name, location, second.decode().strip())
     output, error_output = await process.communicate()
-    assert output.decode() == f"{name} has replaced {old}\n"
-    assert f"waiting for {name} to be started" in error_output.decode()
+    assert output.decode() == f"{name} has replaced {old}\n", error_output.decode()
 
 
 def node_of(cluster: Cluster, name: str) -> NodeProcess:
@@ -196,10 +197,15 @@ async def test_member_commands_report_state_and_reject_invalid_changes(
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path) as cluster:
-        table = (await done(cluster, "member", "list")).splitlines()
+        table: list[str] = []
+
+        async def all_are_healthy() -> bool:
+            table[:] = (await done(cluster, "member", "list")).splitlines()
+            return all(row.endswith("healthy") for row in table[1:])
+
+        await eventually(all_are_healthy, "every member is listed as healthy")
         assert table[0].split() == ["NAME", "ADDRESS", "ROLE", "LAG", "IDENTITY", "STATE"]
         assert [row.split()[0] for row in table[1:]] == ["n1", "n2", "n3"]
-        assert all(row.endswith("healthy") for row in table[1:])
 
         wrong = await kvorum(cluster, "member", "remove", "nn2")
         assert (wrong.code, wrong.output) == (5, "")

@@ -119,8 +119,8 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
     async with running_cluster(tmp_path) as cluster:
         await fill(cluster)
         victim = cluster.nodes[0]
-        before = await cluster.status(victim)
-        assert before is not None
+        async with cluster.client() as client:
+            before = await client.status(victim.address)
         victim.kill()
         corrupt(victim)
         victim.start()
@@ -144,10 +144,8 @@ async def test_node_with_a_corrupt_log_is_quarantined_and_replaced(tmp_path: Pat
             return await cluster.applied(victim) >= WRITES // 100
 
         await eventually(has_rejoined, "the node serves a replica again")
-        after = await cluster.status(victim)
-        assert after is not None
-        assert after.identity != before.identity
         async with cluster.client() as client:
+            assert (await client.status(victim.address)).identity != before.identity
             assert await has_all_keys(client)
         assert "Traceback" not in victim.log
 

@@ -119,7 +119,8 @@ async def test_log_older_than_the_state_is_quarantined(cluster: Cluster) -> None
         await kv.replace_member(node.name)
 
         async def has_rejoined() -> bool:
-            return (await kv.membership()).settled and "peer connected" in node.log
+            membership = await kv.membership()
+            return membership.settled and not membership.expected
 
         await eventually(has_rejoined, "the node is a member again")
     assert "quarantined" in node.log

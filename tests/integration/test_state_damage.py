@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum import AsyncClient
+from kvorum import AsyncClient, NodeStatus
 from tests.kit.cluster import Cluster, NodeProcess, eventually, running_cluster
 
 OPTIONS = ("--checkpoint-bytes", "20000", "--log-tail-entries", "2", "--memtable-bytes", "65536")
@@ -25,10 +25,10 @@ async def fill(cluster: Cluster, name: str) -> None:
             )
 
 
-async def alarms(cluster: Cluster, node: NodeProcess) -> tuple[str, ...]:
-    """Return the alarms of `node`, or an empty tuple if it does not respond."""
-    status = await cluster.status(node)
-    return () if status is None else status.alarms
+async def wait_for_status(cluster: Cluster, node: NodeProcess) -> NodeStatus:
+    """Return the status of `node`. Unlike ``Cluster.status``, wait for a node that is stalled."""
+    async with cluster.client() as client:
+        return await client.status(node.address)
 
 
 async def has_compacted_logs(cluster: Cluster, node: NodeProcess) -> bool:
@@ -95,16 +95,14 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
         await eventually(
             lambda: has_compacted_logs(cluster, victim), "the node's logs are compacted"
         )
-        before = await cluster.status(victim)
-        assert before is not None
+        before = await wait_for_status(cluster, victim)
         assert tables(victim)
         victim.kill()
         corrupt(victim)
         await fill(cluster, "meanwhile")
         victim.start()
         await eventually(lambda: has_recovered(cluster, victim), "the node's state is rebuilt")
-        after = await cluster.status(victim)
-        assert after is not None
+        after = await wait_for_status(cluster, victim)
         assert after.identity == before.identity
         assert [group.replica for group in after.groups] == [
             group.replica for group in before.groups
@@ -117,7 +115,7 @@ async def test_a_node_gets_a_new_state_under_its_old_identity(
         assert all("equal" in comparison.finding for comparison in compared)
         assert "state damaged" in victim.log
         assert list(victim.data.glob("quarantine-state-*/damage.txt"))
-        assert await alarms(cluster, victim) == ()
+        assert (await wait_for_status(cluster, victim)).alarms == ()
 
 
 async def test_compare_states_always_checks_the_current_state(
