@@ -1,8 +1,10 @@
 """Membership changes through the CLI on real nodes, up to replacing every node under load."""
 
 import asyncio
+import contextlib
 import json
 import os
+import signal
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -38,13 +40,13 @@ class CommandResult:
     error_output: str
 
 
-async def started(cluster: Cluster, *arguments: str) -> asyncio.subprocess.Process:
+async def started(endpoints: str, *arguments: str) -> asyncio.subprocess.Process:
     """Start ``kvorum`` as a subprocess."""
     return await asyncio.create_subprocess_exec(
         sys.executable,
         "-c",
         "from kvorum_cli.main import main; main()",
-        *("--endpoints", cluster.endpoints, "--timeout", "30"),
+        *("--endpoints", endpoints, "--timeout", "30"),
         *arguments,
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
@@ -117,7 +119,9 @@ async def add(cluster: Cluster, directory: Path, name: str, *options: str) -> No
 async def replace(cluster: Cluster, directory: Path, old: str, name: str) -> None:
     """Run ``member replace --wait``, and start the new node while the command waits."""
     (location,) = loopback(1)
-    process = await started(cluster, "member", "replace", old, name, location.address, "--wait")
+    process = await started(
+        cluster.endpoints, "member", "replace", old, name, location.address, "--wait"
+    )
     assert process.stdout is not None
     first, second = await process.stdout.readline(), await process.stdout.readline()
     assert first.decode() == f"{name} may join; start it with an empty --data directory:\n"
@@ -191,6 +195,23 @@ async def test_watch_only_client_follows_the_cluster_to_new_nodes(
         async with cluster.client() as kv:
             await kv.put("k", "after")
         assert (await watch.next(timeout=WAIT_TIMEOUT_SECONDS)).value == b"after"
+
+
+async def test_remove_waits_after_its_only_endpoint_has_left(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        await settled(cluster, "n1", "n2", "n3")
+        process = await started(node_of(cluster, "n3").address, "member", "remove", "n3")
+        assert process.stdout is not None
+        assert await process.stdout.readline() == b"n3 will be removed\n"
+        with contextlib.suppress(ProcessLookupError):  # the command may have finished
+            process.send_signal(signal.SIGSTOP)
+        try:
+            await wait_for_removal(cluster, "n3")
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.send_signal(signal.SIGCONT)
+        output, error_output = await process.communicate()
+        assert (process.returncode, output) == (0, b"n3 is no longer a member\n"), error_output
 
 
 async def test_member_commands_report_state_and_reject_invalid_changes(

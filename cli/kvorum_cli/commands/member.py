@@ -150,14 +150,14 @@ def add(name: str, address: str, learner: bool, wait: bool) -> None:
     """
     _check_address(address)
 
-    async def run(client: AsyncClient) -> Membership:
+    async def run(client: AsyncClient) -> None:
         await client.add_member(name, address, learner=learner)
-        return await client.membership()
+        _print_start_command(name, address, await client.membership(), {"added": name})
+        if wait:
+            done = f"{name} is a member"
+            await await_change(client, lambda now: remaining_to_join(now, name), done)
 
-    membership = call(run, name)
-    _print_start_command(name, address, membership, {"added": name})
-    if wait:
-        _wait_for(lambda now: remaining_to_join(now, name), f"{name} is a member")
+    call(run, name)
 
 
 @member.command(
@@ -186,17 +186,17 @@ def replace(name: str, new_name: str | None, address: str | None, wait: bool) ->
     if address is not None:
         _check_address(address)
 
-    async def run(client: AsyncClient) -> tuple[str, Membership]:
+    async def run(client: AsyncClient) -> None:
         old = await _find(client, name)
-        target = address or old.address
-        await client.replace_member(name, new_name=new_name or name, address=target)
-        return target, await client.membership()
+        newcomer, target = new_name or name, address or old.address
+        await client.replace_member(name, new_name=newcomer, address=target)
+        membership = await client.membership()
+        _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
+        if wait:
+            done = f"{newcomer} has replaced {name}"
+            await await_change(client, lambda now: remaining_to_join(now, newcomer), done)
 
-    newcomer = new_name or name
-    target, membership = call(run, name)
-    _print_start_command(newcomer, target, membership, {"replaced": name, "by": newcomer})
-    if wait:
-        _wait_for(lambda now: remaining_to_join(now, newcomer), f"{newcomer} has replaced {name}")
+    call(run, name)
 
 
 @member.command(cls=Command, examples="kvorum member promote n5")
@@ -208,11 +208,11 @@ def promote(name: str, wait: bool) -> None:
     async def run(client: AsyncClient) -> None:
         await _find(client, name)
         await client.promote_member(name)
+        _print_result({"promoted": name}, f"{name} will become a voter")
+        if wait:
+            await await_change(client, lambda now: remaining_to_join(now, name), f"{name} votes")
 
     call(run, name)
-    _print_result({"promoted": name}, f"{name} will become a voter")
-    if wait:
-        _wait_for(lambda now: remaining_to_join(now, name), f"{name} votes")
 
 
 @member.command(cls=Command, examples="kvorum member remove n2")
@@ -228,7 +228,7 @@ def remove(name: str, wait: bool) -> None:
     replacement has not joined yet, this command cancels the replacement and keeps the member.
     """
 
-    async def run(client: AsyncClient) -> bool:
+    async def run(client: AsyncClient) -> None:
         await _find(client, name, expected=True)
         membership = await client.membership()
         is_expected = name in {one.name for one in membership.expected}
@@ -242,14 +242,15 @@ def remove(name: str, wait: bool) -> None:
                 "to cancel the replacement, or twice to remove the member too",
             )
         await client.remove_member(name)
-        return is_expected
+        if is_expected:
+            _print_result({"removed": name}, f"{name} is no longer expected to join")
+            return
+        _print_result({"removed": name}, f"{name} will be removed")
+        if wait:
+            # This client knows all members. A new one might know only the node that is leaving.
+            await await_change(client, remaining_to_converge, f"{name} is no longer a member")
 
-    if call(run, name):
-        _print_result({"removed": name}, f"{name} is no longer expected to join")
-        return
-    _print_result({"removed": name}, f"{name} will be removed")
-    if wait:
-        _wait_for(remaining_to_converge, f"{name} is no longer a member")
+    call(run, name)
 
 
 @member.command(
@@ -272,14 +273,15 @@ def drain(name: str, undo: bool, wait: bool) -> None:
     async def run(client: AsyncClient) -> None:
         await _find(client, name)
         await client.drain_member(name, undo=undo)
+        if undo:
+            _print_result({"filled": name}, f"{name} may hold partitions again")
+            return
+        _print_result({"drained": name}, f"{name} will be drained")
+        if wait:
+            done = f"{name} holds no partition"
+            await await_change(client, lambda now: remaining_to_drain(now, name), done)
 
     call(run, name)
-    if undo:
-        _print_result({"filled": name}, f"{name} may hold partitions again")
-        return
-    _print_result({"drained": name}, f"{name} will be drained")
-    if wait:
-        _wait_for(lambda now: remaining_to_drain(now, name), f"{name} holds no partition")
 
 
 @member.command(
@@ -433,10 +435,6 @@ def remaining_to_drain(membership: Membership, name: str) -> str:
     partitions = [group for group in membership.groups if group.group != CATALOG_GROUP]
     held = sum(name in group.voters or not group.settled for group in partitions)
     return f"{held} of {len(partitions)} partitions to move" if held else ""
-
-
-def _wait_for(missing: Callable[[Membership], str], done: str) -> None:
-    call(lambda client: await_change(client, missing, done))
 
 
 async def await_change(
