@@ -1,12 +1,14 @@
 """Client behavior on a partitioned cluster in which no node holds every partition."""
 
+import asyncio
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
 
 from kvorum import AsyncClient, Get, InvalidRequest, Put
-from tests.kit.cluster import Cluster, reusable_cluster
+from tests.kit.cluster import Cluster, eventually, reusable_cluster
 from tests.kit.shell import Shell
 
 PARTITIONS = 8
@@ -83,7 +85,12 @@ async def test_client_with_one_endpoint_survives_node_crashes(cluster: Cluster) 
 def test_cli_shows_and_compacts_the_partition_of_a_key(cluster: Cluster, kvorum: Shell) -> None:
     assert kvorum("ring").startswith(f"{PARTITIONS} partitions with 3 replicas each")
     answer = kvorum.json("ring", "user/42")
-    assert kvorum("ring", "user/42").startswith(f"partition {answer['group']}, leader n")
+
+    async def names_the_leader() -> bool:
+        shown = await asyncio.to_thread(kvorum, "ring", "user/42")
+        return bool(re.match(rf"partition {answer['group']}, leader n\d", shown))
+
+    asyncio.run(eventually(names_the_leader, "the ring shows the partition's leader"))
     assert len(kvorum("status").splitlines()) > PARTITIONS
     kvorum("put", "user/42", "Ada")
     kvorum("put", "user/42", "Grace")
