@@ -8,7 +8,8 @@ reads the manager's state directly, for example to report status. In tests, a si
 place, so the same replication logic runs in both.
 
 The dataclasses that are instantiated for every request are not frozen, because frozen dataclasses
-are slow to construct.
+are slow to construct. The most frequent ones also have a hand-written ``__init__`` (see
+``types.py``).
 """
 
 from dataclasses import dataclass
@@ -42,6 +43,10 @@ class Received:
     peer: NodeId
     envelopes: tuple[Envelope, ...]
 
+    def __init__(self, peer: NodeId, envelopes: tuple[Envelope, ...]) -> None:
+        self.peer = peer
+        self.envelopes = envelopes
+
 
 @dataclass(frozen=True, slots=True)
 class PeerConnected:
@@ -69,10 +74,26 @@ class Proposed:
     group: GroupId
     ids: tuple[int, ...]
     commands: bytes
-    urgent: bool = False
+    urgent: bool
     """Whether the commands renew leases, which take priority regardless of load."""
-    identity: Identity | None = None
+    identity: Identity | None
     """The requesting user, if auth is enabled."""
+
+    def __init__(
+        self,
+        connection: int,
+        group: GroupId,
+        ids: tuple[int, ...],
+        commands: bytes,
+        urgent: bool = False,
+        identity: Identity | None = None,
+    ) -> None:
+        self.connection = connection
+        self.group = group
+        self.ids = ids
+        self.commands = commands
+        self.urgent = urgent
+        self.identity = identity
 
 
 @dataclass(slots=True)
@@ -133,6 +154,9 @@ class Appended:
     """All writes to the write-ahead log up to number ``write`` are durable."""
 
     write: int
+
+    def __init__(self, write: int) -> None:
+        self.write = write
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,6 +249,10 @@ class Write:
 
     number: int
     records: tuple[Record, ...]
+
+    def __init__(self, number: int, records: tuple[Record, ...]) -> None:
+        self.number = number
+        self.records = records
 
 
 @dataclass(slots=True)

@@ -64,13 +64,18 @@ class Entry:
         self.payload = payload
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class HardState:
     """A replica's persistent state: term, vote in that term (0 = none) and commit index."""
 
-    term: int = 0
-    vote: ReplicaId = 0
-    commit: int = 0
+    term: Final[int]
+    vote: Final[ReplicaId]
+    commit: Final[int]
+
+    def __init__(self, term: int = 0, vote: ReplicaId = 0, commit: int = 0) -> None:
+        self.term = term
+        self.vote = vote
+        self.commit = commit
 
 
 @dataclass(frozen=True, slots=True)

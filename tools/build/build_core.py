@@ -38,14 +38,14 @@ MODULES = (
     *("kv/admission", "kv/cache", "kv/changes", "kv/compaction", "kv/decisions", "kv/history"),
     *("kv/intents", "kv/lease", "kv/locks", "kv/machine", "kv/mvcc", "kv/operations"),
     *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),
-    *("kv/owners", "kv/transaction", "kv/txn"),
+    *("kv/lock_queue", "kv/owners", "kv/rows", "kv/transaction", "kv/txn"),
     *("storage/gaps", "storage/log_state", "storage/overlay", "storage/record", "storage/rows"),
     *("storage/segment", "storage/wal"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
     *("gateway/direct_calls", "gateway/limits", "gateway/local_requests"),
-    *("gateway/requests", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
-    *("gateway/subscription", "gateway/watch_call"),
+    *("gateway/requests", "gateway/subscription", "gateway/watch_call"),
+    *("auth/auditor", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
     *("etcd/direct_calls", "etcd/keyspace", "etcd/selection", "etcd/writes"),
 )
 

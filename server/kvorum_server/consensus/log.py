@@ -33,6 +33,11 @@ class _PendingWrite:
     term: int
     confirms: int
 
+    def __init__(self, index: int, term: int, confirms: int) -> None:
+        self.index = index
+        self.term = term
+        self.confirms = confirms
+
 
 class Log:
     """A replica's in-memory Raft log. It also tracks which entries have been written to disk, and

@@ -499,7 +499,9 @@ class LockQueue:
         """
         # Released reservations are never yielded: `release` removes them from both indexes below.
         if footprint.reads.ranges or footprint.writes.ranges:
-            yield from (entry for entry in self._entries.values() if not entry.is_released)
+            for entry in self._entries.values():
+                if not entry.is_released:
+                    yield entry
             return
         yield from self._with_ranges.values()
         for key in _keys_of(footprint):

@@ -27,6 +27,13 @@ class PendingWrite:
     held: list[SendAfterSync]
     then: list[Callable[[], None]]
 
+    def __init__(
+        self, number: int, held: list[SendAfterSync], then: list[Callable[[], None]]
+    ) -> None:
+        self.number = number
+        self.held = held
+        self.then = then
+
 
 class Writes:
     """A node's writes to the write-ahead log that are not yet durable, oldest first."""

@@ -66,6 +66,20 @@ class SendAfterSync:
     """
     messages: list[tuple[ReplicaId, ConsensusMessage]]
 
+    def __init__(
+        self,
+        group: GroupId,
+        replica: ReplicaId,
+        term: int,
+        last: tuple[int, int],
+        messages: list[tuple[ReplicaId, ConsensusMessage]],
+    ) -> None:
+        self.group = group
+        self.replica = replica
+        self.term = term
+        self.last = last
+        self.messages = messages
+
 
 class TurnBudget:
     """The amount of work that the node may still do in the current iteration of its main loop. The

@@ -125,7 +125,7 @@ class ReplicaCreated:
     configuration: Configuration
 
 
-@dataclass(slots=True)  # not frozen, for speed: every write creates one
+@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class EntriesAppended:
     """A write-ahead log record that adds one or more consecutive entries to a replica's Raft log.
 
@@ -136,14 +136,24 @@ class EntriesAppended:
     replica: ReplicaId
     entries: tuple[Entry, ...]
 
+    def __init__(self, group: GroupId, replica: ReplicaId, entries: tuple[Entry, ...]) -> None:
+        self.group = group
+        self.replica = replica
+        self.entries = entries
 
-@dataclass(slots=True)  # not frozen, for speed: every write creates one
+
+@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class HardStateChanged:
     """A write-ahead log record that stores a replica's new term, vote and commit index."""
 
     group: GroupId
     replica: ReplicaId
     hard_state: HardState
+
+    def __init__(self, group: GroupId, replica: ReplicaId, hard_state: HardState) -> None:
+        self.group = group
+        self.replica = replica
+        self.hard_state = hard_state
 
 
 @dataclass(frozen=True, slots=True)

@@ -158,7 +158,7 @@ def table_range(space: int, table: Table, key: bytes, range_end: bytes) -> tuple
     return start, prefix + escape(range_end)
 
 
-@dataclass(slots=True)  # not frozen, for speed: every write creates one
+@dataclass(slots=True)  # every write creates one, so it is written for speed (see types.py)
 class MetaRow:
     """The storage row that records how far a replica has applied its log. It holds the index, term
     and timestamp (ms) of the last applied entry, and the current and compacted revisions.
@@ -172,12 +172,28 @@ class MetaRow:
     always matches the data.
     """
 
-    index: int = 0
-    term: int = 0
-    stamp: int = 0
-    revision: int = 0
-    compacted_revision: int = 0
-    format: int = 1
+    index: int
+    term: int
+    stamp: int
+    revision: int
+    compacted_revision: int
+    format: int
+
+    def __init__(
+        self,
+        index: int = 0,
+        term: int = 0,
+        stamp: int = 0,
+        revision: int = 0,
+        compacted_revision: int = 0,
+        format: int = 1,
+    ) -> None:
+        self.index = index
+        self.term = term
+        self.stamp = stamp
+        self.revision = revision
+        self.compacted_revision = compacted_revision
+        self.format = format
 
     @staticmethod
     def key(space: int) -> bytes:
