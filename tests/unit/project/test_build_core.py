@@ -33,7 +33,7 @@ def test_compiled_functions_have_no_union_assignments() -> None:
 def test_compiled_generator_expressions_do_not_rely_on_laziness() -> None:
     """mypyc turns them into lists, so a scan would read all rows to return the first."""
     consumers = {"all", "any", "next", "sum", "min", "max", "sorted", "join", "extend", "update"}
-    consumers |= {"tuple", "frozenset", "OrderedDict"}
+    consumers |= {"tuple", "frozenset", "OrderedDict", "fromkeys"}
     kept = []
     for module in MODULES:
         nodes = list(ast.walk(ast.parse((SERVER / f"{module}.py").read_text(encoding="utf-8"))))
