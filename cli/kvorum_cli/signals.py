@@ -30,8 +30,28 @@ def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) ->
 
 def exiting_on_termination() -> AbstractContextManager[None]:
     """Raise `SystemExit` on SIGTERM or SIGHUP during the block, so that its cleanup runs."""
-    numbers = available_signals("SIGTERM", "SIGHUP")
-    return _handling(numbers, lambda number: sys.exit(DIED_BY_SIGNAL + number))
+    scheduled: asyncio.Handle | None = None
+
+    def terminate(number: int) -> None:
+        nonlocal scheduled
+        code = DIED_BY_SIGNAL + number
+        if scheduled is not None:
+            scheduled.cancel()  # a second signal: the loop may be blocked, such as by a full pipe
+        elif loop := _running_loop():
+            # Exit between two callbacks. An exception at an arbitrary point of the loop could be
+            # discarded, or lose the wakeup of a task, and the command would never end.
+            scheduled = loop.call_soon_threadsafe(sys.exit, code)
+            return
+        sys.exit(code)
+
+    return _handling(available_signals("SIGTERM", "SIGHUP"), terminate)
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 @contextmanager
