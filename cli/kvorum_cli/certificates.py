@@ -31,7 +31,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
-from kvorum_cli.signals import exiting_on_termination
+from kvorum_cli.signals import deferring_signals
 from kvorum_cli.views.output import as_typed
 from kvorum_proto.durability import full_sync
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
@@ -236,7 +236,7 @@ def make_browser_file(files: Files) -> str:
         serialization.BestAvailableEncryption(password.encode()),
     )
     try:
-        with exiting_on_termination(), ExitStack() as undo:
+        with deferring_signals(), ExitStack() as undo:
             _write_temporary(files.browser, content, 0o600, undo).replace(files.browser)
             undo.pop_all()
     except OSError as error:
@@ -497,7 +497,7 @@ def _write(
     public = b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain)
     replaced = _certificate_in(files.certificate) if files.certificate.is_file() else None
     try:
-        with exiting_on_termination(), ExitStack() as undo:
+        with deferring_signals(), ExitStack() as undo:
             for path in () if force else (files.key, files.certificate):
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
                 undo.callback(path.unlink, missing_ok=True)

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 
 from kvorum_cli.exits import DIED_BY_SIGNAL
+
+REPEAT_SECONDS = 1.0
+"""Termination signals within this time count as one request. GNU ``timeout`` sends two."""
 
 
 def available_signals(*names: str) -> tuple[int, ...]:
@@ -28,23 +33,45 @@ def handling_signals(numbers: Iterable[int], action: Callable[[int], object]) ->
         yield
 
 
-def exiting_on_termination() -> AbstractContextManager[None]:
-    """Raise `SystemExit` on SIGTERM or SIGHUP during the block, so that its cleanup runs."""
-    scheduled: asyncio.Handle | None = None
+@contextmanager
+def exiting_on_termination() -> Iterator[None]:
+    """Raise `SystemExit` on SIGTERM or SIGHUP during the block, so that its cleanup runs.
+
+    Further signals are ignored for `REPEAT_SECONDS`. After that, they end the process immediately.
+    """
+    code = 0
+    received_at = 0.0
 
     def terminate(number: int) -> None:
-        nonlocal scheduled
-        code = DIED_BY_SIGNAL + number
-        if scheduled is not None:
-            scheduled.cancel()  # a second signal: the loop may be blocked, such as by a full pipe
-        elif loop := _running_loop():
+        nonlocal code, received_at
+        if code:
+            if time.monotonic() - received_at >= REPEAT_SECONDS:
+                os._exit(code)  # the cleanup may be blocked, such as by a full pipe
+            return
+        code, received_at = DIED_BY_SIGNAL + number, time.monotonic()
+        if loop := _running_loop():
             # Exit between two callbacks. An exception at an arbitrary point of the loop could be
             # discarded, or lose the wakeup of a task, and the command would never end.
-            scheduled = loop.call_soon_threadsafe(sys.exit, code)
-            return
+            loop.call_soon_threadsafe(sys.exit, code)
+        else:
+            sys.exit(code)
+
+    with _handling(available_signals("SIGTERM", "SIGHUP"), terminate):
+        yield
+    if code:  # the loop stopped before it ran the callback
         sys.exit(code)
 
-    return _handling(available_signals("SIGTERM", "SIGHUP"), terminate)
+
+@contextmanager
+def deferring_signals() -> Iterator[None]:
+    """Delay SIGINT, SIGTERM and SIGHUP until the end of a short block that must not be split."""
+    received: list[int] = []
+    try:
+        with _handling(available_signals("SIGINT", "SIGTERM", "SIGHUP"), received.append):
+            yield
+    finally:
+        if received:
+            signal.raise_signal(received[0])
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:

@@ -7,7 +7,6 @@ import math
 import os
 import sys
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,7 +18,7 @@ from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.settings import Command, UserPath, call, settings
 from kvorum_cli.signals import exiting_on_termination
-from kvorum_cli.views.output import key_count, write_json, write_line
+from kvorum_cli.views.output import discard, key_count, write_json, write_line
 
 BATCH_ITEMS_MAX = 256
 BATCH_BYTES_MAX = 4 << 20
@@ -57,14 +56,17 @@ def export(file: str, prefix: str, force: bool) -> None:
 
 def _export_to_standard_output(prefix: bytes) -> None:
     output = sys.stdout.buffer
-    try:
-        with exiting_on_termination():
+    with exiting_on_termination():
+        try:
             call(lambda client: _write(client, prefix, output))
-    except BaseException:
-        if not output.isatty():
-            with suppress(OSError):
-                output.write(INCOMPLETE_LINE.encode())
-        raise
+        except BaseException:
+            try:
+                if not output.isatty():
+                    output.write(INCOMPLETE_LINE.encode())
+                    output.flush()
+            except OSError:
+                discard(sys.stdout)
+            raise
 
 
 async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO) -> int:

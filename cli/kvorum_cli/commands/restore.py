@@ -111,6 +111,7 @@ def restore_here(
     try:
         for number, node in enumerate(manifest.nodes):
             before = number * size_bytes
+            made.append(data / node.name)
             restored = _run(
                 options,
                 data / node.name,
@@ -121,9 +122,10 @@ def restore_here(
                     name, before + read_bytes, size_bytes * nodes
                 ),
             )
-            made.append(data / node.name)
         LocalCluster(data, manifest).record()
-    except BaseException:
+    except BaseException as error:
+        if isinstance(error, Stop):
+            made.pop()  # a failed restore leaves nothing; another command may own this path
         for directory in made:
             shutil.rmtree(directory, ignore_errors=True)
         if not existed:
