@@ -1,7 +1,6 @@
 """Lists and watches keys by prefix: ``/v1/kv`` and ``/v1/watch``."""
 
 import asyncio
-import contextlib
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping
 from functools import partial
@@ -10,7 +9,7 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
-from kvorum import FutureRevision, InvalidRequest, Item
+from kvorum import Compacted, FutureRevision, InvalidRequest, Item
 from kvorum._core.results import RANGE
 from kvorum._operations import range_of
 from kvorum_proto.command_pb2 import Query
@@ -188,5 +187,11 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
         # The changes of a revision are available only while the revision before it is readable.
         query.range.revision = max(revision - 1, 1)
         query.range.limit, query.range.keys_only = 1, True
-        with contextlib.suppress(FutureRevision):
+        try:
             await caller.query(caller.dispatcher.route(group), query, RANGE, None)
+        except FutureRevision:
+            pass
+        except Compacted as error:
+            oldest = error.oldest_revision + 1
+            message = f"revision {revision} was compacted; the oldest available is {oldest}"
+            raise Compacted(message, oldest) from None

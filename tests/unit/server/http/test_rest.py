@@ -346,7 +346,7 @@ async def test_compacted_watch_fails_with_status_410(rest):
     await rest.kv.compact(revision)
     status, body, _ = await rest("GET", f"/v1/watch?key=k&last_event_id=1:{revision}:0")
     assert (status, json.loads(body)["code"]) == (410, "COMPACTED")
-    assert json.loads(body)["oldest_revision"] == revision
+    assert json.loads(body)["oldest_revision"] == revision + 1
     async with await rest.watch(f"key=k&from_revision={revision + 1}") as stream:
         await rest.kv.put("k", "2")
         assert (await changes(stream, 1))[0][0] == "put"
