@@ -147,7 +147,7 @@ class AsyncClient(
             raise InvalidRequest(f"balancing is {balancing!r}; it must be one of {choices}")
         _check_transport(transport)
         if isinstance(cluster_id, str):
-            cluster_id = bytes.fromhex(cluster_id)
+            cluster_id = _parse_cluster_id(cluster_id)
         parsed = endpoints_of(endpoints, self._variables)
         caller = self._caller_type(namespace)(
             parsed,
@@ -230,6 +230,16 @@ class AsyncClient(
         if namespace is None:
             return Caller
         return partial(NamespacedCaller, namespace)
+
+
+def _parse_cluster_id(text: str) -> bytes:
+    try:
+        return bytes.fromhex(text)
+    except ValueError:
+        raise InvalidRequest(
+            f"cluster_id {text!r} is not hexadecimal; give the full id that "
+            "'kvorum status --output json' prints"
+        ) from None
 
 
 def _check_transport(transport: str) -> None:

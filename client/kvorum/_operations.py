@@ -415,6 +415,8 @@ def as_seconds(duration: Duration) -> float:
     >>> as_seconds(timedelta(minutes=1)), as_seconds(1.5)
     (60.0, 1.5)
     """
+    if duration is None or isinstance(duration, str):
+        raise TypeError(f"{duration!r} is not a duration; give a number of seconds or a timedelta")
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 

@@ -100,6 +100,37 @@ async def test_deleting_all_keys_by_accident_warns_before_the_delete(kv):
     assert caught[0].filename == __file__
 
 
+async def test_delete_range_with_only_a_positional_start_warns_before_the_delete(kv):
+    await kv.put_many({"a": "", "tmp/1": "", "user": ""})
+    with warnings.catch_warnings(action="error"):
+        with pytest.raises(UserWarning, match="prefix="):
+            await kv.delete_range("tmp/")
+        assert (await kv.delete_range("tmp/", end="tmp0")).deleted == 1
+        assert (await kv.delete_range(start="tmp/")).deleted == 1
+    with pytest.warns(UserWarning, match="prefix="):
+        assert (await kv.delete_range("a")).deleted == 1
+    with pytest.raises(TypeError, match="multiple values"):
+        await kv.delete_range("a", start="b")
+
+
+async def test_string_instead_of_a_list_warns(kv):
+    with pytest.warns(UserWarning, match="keys is a string"):
+        assert list(await kv.get_many("ab")) == [b"a", b"b"]
+    with pytest.warns(UserWarning, match="values is a string"):
+        assert len(await kv.queue("letters").put_many("ab")) == 2
+
+
+async def test_string_as_duration_is_rejected(kv):
+    for option in ("ttl", "timeout"):
+        with pytest.raises(TypeError, match="'5' is not a duration"):
+            await kv.put("a", "1", **{option: "5"})
+
+
+def test_abbreviated_cluster_id_is_rejected():
+    with pytest.raises(InvalidRequest, match="give the full id"):
+        AsyncClient(cluster_id="4b87…92")
+
+
 def test_warnings_of_the_blocking_client_point_to_each_call(cluster):
     with (
         Client(cluster.endpoints) as kv,

@@ -24,7 +24,7 @@ from kvorum._core.results import (
 )
 from kvorum._errors import Conflict, InvalidRequest, LimitExceeded, SeveralPartitions
 from kvorum._io.caller import Caller, Pending
-from kvorum._io.user_warning import warn_application
+from kvorum._io.user_warning import start_of, warn_application, warn_if_string
 from kvorum._kv.key_dict import KeyDict
 from kvorum._kv.lease import grant_all, grant_in
 from kvorum._kv.txn_reads import complete_reads
@@ -60,6 +60,11 @@ from kvorum._types import (
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
+
+_OPEN_RANGE_WARNING = (
+    "delete_range(KEY) deletes every key from KEY on; pass prefix= for the keys below it, or "
+    "start= if that is intended"
+)
 
 STALENESS_MS_MAX = 1_000_000_000
 TXN_ONLY_LIMITS = ("transaction_operations_max", "scan_page_bytes_max")
@@ -188,9 +193,11 @@ class KeyValue:
 
     async def delete_range(
         self,
-        start: Bytes | None = None,
+        first: Bytes | None = None,
+        /,
         end: Bytes | None = None,
         *,
+        start: Bytes | None = None,
         prefix: Bytes | None = None,
         previous: bool = False,
         atomic: bool = False,
@@ -203,6 +210,8 @@ class KeyValue:
         error, some steps may have been applied; retry the call.
 
         Args:
+            first: The positional form of `start`, as in `delete_range("a", "m")`.
+                `delete_range("a")` causes a warning, because it deletes all keys from "a" on.
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
@@ -225,6 +234,7 @@ class KeyValue:
             await kv.put_many({"cache/1": "a", "cache/2": "b"})
             assert (await kv.delete_range(prefix="cache/")).deleted == 2
         """
+        start = start_of("delete_range", first, start, end, _OPEN_RANGE_WARNING)
         key, range_end = range_of(start, end, prefix)
         if warning := check_everything(key, range_end, everything):
             warn_application(warning)
@@ -518,6 +528,7 @@ class KeyValue:
             items = await kv.get_many(["a", "b"])
             assert items["a"].value == b"1" and items[b"b"] is None
         """
+        warn_if_string(keys, "keys")
         names = list(dict.fromkeys(map(as_key, keys)))
         template, stale = Query(), max_staleness is not None
         if max_staleness is not None:

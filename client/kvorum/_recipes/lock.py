@@ -290,7 +290,7 @@ class Lock:
 
     def _taken(self) -> Contender:
         if not self._entered:
-            raise InvalidRequest(f"{self._name} is not held; acquire it with 'async with'")
+            raise InvalidRequest(f"{self._name} is not held; acquire it first")
         return self._entered[-1].contender
 
     def _own(self) -> Hold:

@@ -6,7 +6,7 @@ from typing import TypeVar, cast
 
 from kvorum._blocking import Blocking, blocking
 from kvorum._io.loop_thread import is_for_thread
-from kvorum._io.user_warning import warn_application
+from kvorum._io.user_warning import start_of
 from kvorum._kv.key_value import KeyValue
 from kvorum._kv.lease import Lease
 from kvorum._recipes.barrier import Barrier, DoubleBarrier
@@ -158,18 +158,11 @@ class RecipeMethods(KeyValue):
                 assert config["config/color"].value == b"red"
                 assert list(config) == [b"config/color"]
         """
-        if first is not None:
-            if start is not None:
-                raise TypeError(
-                    "view() got multiple values for argument 'start'; pass the first key either "
-                    "as the first positional argument or as start=, not both"
-                )
-            if end is None:
-                warn_application(
-                    "view(KEY) copies every key from KEY on; pass key= for one key, prefix= for "
-                    "the keys below it, or start= if that is intended"
-                )
-            start = first
+        warning = (
+            "view(KEY) copies every key from KEY on; pass key= for one key, prefix= for the keys "
+            "below it, or start= if that is intended"
+        )
+        start = start_of("view", first, start, end, warning)
         watch = partial(self._recipes.watch, key, start=start, end=end, prefix=prefix)
         return View(watch, self._caller, timeout)
 

@@ -32,6 +32,7 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Pending
 from kvorum._io.tracing import traced
+from kvorum._io.user_warning import warn_if_string
 from kvorum._kv.guard import LossGuard
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._operations import (
@@ -307,6 +308,7 @@ class Queue:
             assert len(await kv.queue("imports").put_many(["a.csv", "b.csv"])) == 2
         """
         caller = self._client.caller
+        warn_if_string(values, "values")
         contents = [as_bytes(value, "value") for value in values]
         table = await caller.table("put", timeout)
         route = caller.dispatcher.route(table.group_of(self._keys.job))
