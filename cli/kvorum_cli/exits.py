@@ -76,7 +76,7 @@ def unreachable_hint(*, endpoints_given: bool) -> str:
     """
     if endpoints_given:
         return "; check that the nodes are running and that the endpoints are correct"
-    return "; 'kvorum up' starts a cluster, --endpoints names another one"
+    return "; start a cluster with 'kvorum up', or select one with --endpoints"
 
 
 def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop:
@@ -90,9 +90,11 @@ def stop_for(error: KvorumError, subject: str, *, endpoints_given: bool) -> Stop
         case Unavailable() | DeadlineExceeded():
             # TLS errors and most specific errors, such as those of a backup, include a remedy.
             is_tls_error = " TLS" in line or "certificate" in line
-            is_general = line.startswith(("no endpoint ", "no node ")) or "no leader" in line
+            is_general = line.startswith(("no endpoint ", "no node "))
             needs_hint = not is_tls_error and (is_general or not endpoints_given)
-            if type(error) is Unavailable and needs_hint:
+            if type(error) is Unavailable and "no leader" in line:
+                line += "; run 'kvorum doctor' to see which nodes are down"
+            elif type(error) is Unavailable and needs_hint:
                 line += unreachable_hint(endpoints_given=endpoints_given)
             return Stop(Exit.UNAVAILABLE, line)
         case Unauthenticated() if "give a user" in line:

@@ -464,6 +464,14 @@ class Command(click.Command):
         self.global_options = _global_options()
         self.params.extend(self.global_options)
 
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        """Parse `args`, and make sure that a usage error refers to this command."""
+        try:
+            return super().parse_args(context, args)
+        except click.UsageError as error:
+            error.ctx = error.ctx or context  # click omits it if an option lacks its value
+            raise
+
     def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's options, then the global options."""
         _format_options(self, self.global_options, context, formatter)

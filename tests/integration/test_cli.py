@@ -320,7 +320,7 @@ def test_up_in_foreground_reports_a_crash_and_stops_cleanly(tmp_path: Path) -> N
         try:
             read_until(output, "try it from a second shell")
             os.kill(pids(data)["n2"], signal.SIGKILL)
-            assert " n2: down: " in read_until(output, " n2: down")
+            assert " n2: down: killed by signal 9" in read_until(output, " n2: down")
             assert up(data).returncode == 0, "a second `up` restarts the node"
             assert read_until(output, r" n2: .*healthy")
         finally:

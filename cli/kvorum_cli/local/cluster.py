@@ -380,8 +380,18 @@ class LocalCluster:
         """Return whether the node `name` was started by this process and has exited with code 0.
         That exit code means that the node was removed from the cluster.
         """
+        return self._return_code(name) == 0
+
+    def killed_by(self, name: str) -> int | None:
+        """Return the number of the signal that killed the node `name`, if this process started the
+        node. Otherwise return None.
+        """
+        code = self._return_code(name)
+        return -code if code is not None and code < 0 else None
+
+    def _return_code(self, name: str) -> int | None:
         pid = self.pid_of(name)
-        return any(child.pid == pid and child.poll() == 0 for child in self._children)
+        return next((child.poll() for child in self._children if child.pid == pid), None)
 
     def refresh(self) -> None:
         """Reload ``cluster.json``, because ``kvorum grow`` may have added nodes."""

@@ -293,6 +293,8 @@ def _print_transition(cluster: LocalCluster, view: NodeView, settings: Settings)
             }
         )
         return
+    if number := cluster.killed_by(view.name):
+        words = f"killed by signal {number}"
     time = datetime.now().strftime("%H:%M:%S")
     role = f"{view.role} in term {view.term}, " if view.groups else ""
     write_line(f"{time} {view.name}: {role}{view.state}{f': {words}' if words else ''}")
@@ -303,8 +305,10 @@ def _all_dead(cluster: LocalCluster, views: Sequence[NodeView]) -> Stop:
 
 
 def _last_log_line(cluster: LocalCluster, view: NodeView) -> str:
-    words = cluster.last_log_line(view.name)
-    return f"{view.name} exited; the last line of {cluster.log_of(view.name)}: {words or 'none'}"
+    words = cluster.last_log_line(view.name) or "none"
+    number = cluster.killed_by(view.name)
+    ended = f"was killed by signal {number}" if number else "exited"
+    return f"{view.name} {ended}; the last line of {cluster.log_of(view.name)}: {words}"
 
 
 # --- Output ---

@@ -266,11 +266,23 @@ def test_unreachable_cluster_error_has_one_remedy(
     error = kvorum.Unavailable("no endpoint could serve get")
     message = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
     assert message == (
-        "no endpoint could serve get; 'kvorum up' starts a cluster, --endpoints names another one"
+        "no endpoint could serve get; start a cluster with 'kvorum up', or select one with "
+        "--endpoints"
     )
     assert str(exits.stop_for(error, "get 'x'", endpoints_given=True)) == f"{error}; {CHECK_NODES}"
     specific = kvorum.Unavailable("n1:1 does not respond; back up from another node")
     assert str(exits.stop_for(specific, "backup save", endpoints_given=True)) == str(specific)
+
+
+def test_error_without_leader_suggests_doctor() -> None:
+    error = kvorum.Unavailable("no endpoint could serve get: n1:1 no leader of the group is known")
+    message = str(exits.stop_for(error, "get 'x'", endpoints_given=False))
+    assert message == f"{error}; run 'kvorum doctor' to see which nodes are down"
+
+
+def test_missing_option_value_points_to_help_of_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["get", "a", "--stale"]) == Exit.USAGE
+    assert capsys.readouterr().err.endswith("see 'kvorum get --help'\n")
 
 
 def test_status_shows_unreachable_nodes(capsys: pytest.CaptureFixture[str]) -> None:
