@@ -246,6 +246,7 @@ async def test_lost_lock_cannot_be_reentered(kv: AsyncClient) -> None:
             assert lock.held
 
 
+@pytest.mark.slow
 async def test_leases_beyond_one_batch_are_all_renewed(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,7 +19,7 @@ from tests.simulator.workers import Outcome, run_one, usable_cores, workers
 pytestmark = pytest.mark.timeout(600)
 
 FIXED_SEEDS = {"general_swarm": range(1, 21), "paxos": range(21, 31)}
-LONGEST_SEEDS = {2, 6, 7, 10, 17, 20, 22, 23, 24, 30}
+LONGEST_SEEDS = {1, 2, 6, 7, 10, 11, 17, 20, 22, 23, 24, 30}
 SEEDS = [
     pytest.param((seed, profile), marks=[pytest.mark.slow] * (seed in LONGEST_SEEDS))
     for profile, seeds in FIXED_SEEDS.items()
@@ -43,6 +43,7 @@ def test_fixed_seed_violates_no_invariant(
     assert not outcome.failure, f"{outcome.details}\nreplay: {replay}"
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_twice() -> None:
     first, second = run_seed(11), run_seed(11)
     assert first.trace.lines == second.trace.lines

@@ -236,6 +236,7 @@ def test_sigterm_precedes_sigkill_for_any_ttl(ttl: float) -> None:
     assert schedule.terminate_at - schedule.kill_at == pytest.approx(min(ttl / 5, 4))
 
 
+@pytest.mark.slow
 def test_command_gets_sigterm_near_end_of_long_ttl(tmp_path: Path) -> None:
     loss, renewed = tmp_path / "loss", tmp_path / "renewed"
     script = "trap 'echo term; exit 0' TERM; echo ready; while true; do sleep 0.01; done"
@@ -264,6 +265,7 @@ def test_command_ignoring_sigterm_is_killed_at_expiry(tmp_path: Path) -> None:
 # --- Killed and paused processes ---
 
 
+@pytest.mark.slow
 def test_command_is_killed_when_holder_is_killed() -> None:
     with running("sh", "-c", SLEEPER) as (process, _):
         left = read_pids(process)
@@ -283,6 +285,7 @@ def test_command_is_killed_when_holder_is_paused() -> None:
     assert "the place was lost while this process was paused\n" in stderr
 
 
+@pytest.mark.slow
 def test_killed_watchdog_is_restarted() -> None:
     with running("sh", "-c", SLEEPER, ttl="3") as (process, pid):
         left = read_pids(process)

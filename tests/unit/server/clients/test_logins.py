@@ -69,6 +69,7 @@ async def test_login_error_does_not_reveal_whether_user_exists() -> None:
     assert wrong.status is Status.UNAUTHENTICATED
 
 
+@pytest.mark.slow
 async def test_failed_logins_throttle_only_their_source() -> None:
     node = Node()
     for _ in range(2):  # repeated passwords do not count as new guesses

@@ -163,6 +163,7 @@ async def slow_client(served):
         await asyncio.gather(*relays)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_txn", "key_count", "call_count"), [(False, 30, 8), (True, 30, 8), (True, 4, 60)]
 )

@@ -173,6 +173,7 @@ async def test_client_over_pending_limit_is_rejected_except_for_leases(tmp_path:
         assert (await caller.error(put))[0] == "UNAVAILABLE"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "limited", "other"),
     [

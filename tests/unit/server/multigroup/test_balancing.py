@@ -151,6 +151,7 @@ def test_preferred_leaders_are_spread_evenly_and_stable() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_node_transfers_leadership_one_group_at_a_time() -> None:
     cluster = PartitionedCluster(12)
     cluster.until(lambda: all(map(cluster.leader, cluster.partitions)))
@@ -296,6 +297,7 @@ def test_a_member_with_the_only_replica_of_a_partition_can_be_removed() -> None:
     assert sorted(cluster.loads().values()) == [1, 1, 2]
 
 
+@pytest.mark.slow
 def test_partitions_of_absent_node_move_away_and_back() -> None:
     cluster = settled()
     lost = cluster.named(44)

@@ -23,6 +23,7 @@ from tests.unit.server.offline.test_restore import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", range(1, FEATURE_LEVEL + 1))
 def test_restored_cluster_reaches_the_level_of_its_backup(level: int, tmp_path: Path) -> None:
     file_of(tmp_path / "a.kvb", level=level)

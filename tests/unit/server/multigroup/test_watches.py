@@ -343,6 +343,7 @@ def test_resumed_watches_share_history_reads() -> None:
     assert turns < 10
 
 
+@pytest.mark.slow
 def test_event_delivery_per_turn_is_bounded() -> None:
     machine = alone()
     created = [

@@ -215,6 +215,7 @@ def test_rebuilding_replica_rejects_reads_but_counts_for_commit() -> None:
     assert damaged.value(b"with") == b"two"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [0, 1, 2, 3, 4, 6, 9, 12])
 def test_rebuild_survives_crash_at_any_step(steps: int) -> None:
     """Simulate a power failure between any two turns, syncs or flushes of the rebuilding node."""

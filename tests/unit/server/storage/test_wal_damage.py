@@ -65,6 +65,7 @@ def used_positions(disk: SimulatedDisk, end: Position) -> list[Position]:
     return positions
 
 
+@pytest.mark.slow
 def test_bit_flip_below_newest_claim_is_corruption_and_changes_no_file() -> None:
     disk = simulated()
     claimed = log_with_claims(disk)
