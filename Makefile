@@ -142,7 +142,7 @@ up: $(SERVER) ## Run a three-node cluster on this machine until Ctrl-C (CONSENSU
 	@$(BIN)/kvorum up $(if $(CONSENSUS),--consensus $(CONSENSUS)) $(ARGS)
 
 .PHONY: test
-test: $(INSTALLED) ## Run the quick tests, under five minutes on two cores (ARGS="-k name" ...)
+test: $(INSTALLED) ## Run the quick tests, about five minutes on two cores (ARGS="-k name" ...)
 	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not slow" $(ARGS)
 
 .PHONY: test-all
