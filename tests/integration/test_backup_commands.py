@@ -58,21 +58,30 @@ def test_terminated_command_deletes_its_partial_file(tmp_path: Path, subcommand:
 
 
 PAUSE_IN_SECOND_NODE = """
-import os, sys, time
+import atexit, os, sys, time
 
-def pause(event, arguments):
+def pause():
+    open(os.environ["PAUSED"], "w").close()
+    while True:
+        time.sleep(0.01)
+
+def audit(event, arguments):
     if event == "os.rename" and str(arguments[0]).endswith("n2.restoring"):
-        open(os.environ["PAUSED"], "w").close()
-        while True:
-            time.sleep(0.01)
+        if os.environ["MOMENT"] == "before":
+            pause()
+        atexit.register(pause)
 
-sys.addaudithook(pause)
+sys.addaudithook(audit)
 """
-"""A ``sitecustomize`` module that pauses the restore of n2 just before it would complete."""
+"""A ``sitecustomize`` module that pauses the restore of n2 before or after its final rename."""
 
 
-@pytest.mark.parametrize("program", ["kvorum", "kvorum-server"])
-async def test_terminated_restore_deletes_its_directories(tmp_path: Path, program: str) -> None:
+@pytest.mark.parametrize(
+    ("program", "moment"), [("kvorum", "before"), ("kvorum", "after"), ("kvorum-server", "before")]
+)
+async def test_terminated_restore_deletes_its_directories(
+    tmp_path: Path, program: str, moment: str
+) -> None:
     work, paused = tmp_path / "work", tmp_path / "paused"
     work.mkdir()
     file = file_of(work / "a.kvb")
@@ -89,7 +98,7 @@ async def test_terminated_restore_deletes_its_directories(tmp_path: Path, progra
     async def is_paused() -> bool:
         return paused.exists()
 
-    environment = os.environ | {"PYTHONPATH": path, "PAUSED": str(paused)}
+    environment = os.environ | {"PYTHONPATH": path, "PAUSED": str(paused), "MOMENT": moment}
     with subprocess.Popen(arguments, env=environment) as process:
         try:
             await eventually(is_paused, "the restore of n2 has begun")
