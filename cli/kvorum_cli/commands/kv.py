@@ -149,7 +149,7 @@ def delete(key: str | None, prefix: str | None, range_end: str | None) -> None:
         assert key is not None, "either a key or a prefix"
         assert range_end is not None, "one key was handled above"
         start, end = os.fsencode(key), os.fsencode(range_end)
-        deletion = call(lambda client: client.delete_range(start=start, end=end))
+        deletion = call(lambda client: client.delete_range(start, end))
     if settings().json:
         write_json({"deleted": deletion.deleted, "revision": deletion.revision})
     else:
