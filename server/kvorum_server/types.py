@@ -25,7 +25,7 @@ NodeId = int
 
 CATALOG_GROUP: GroupId = 0
 
-FEATURE_LEVEL = 5
+FEATURE_LEVEL = 6
 """The highest feature level that this release supports (see ``docs/operate/upgrades.md``)."""
 
 

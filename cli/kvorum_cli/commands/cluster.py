@@ -370,7 +370,7 @@ def cluster(context: click.Context) -> None:
     cls=Command,
     examples="""
     kvorum cluster level
-    kvorum cluster level 5
+    kvorum cluster level 6
     """,
 )
 @click.argument("level", type=Number(1), required=False)
