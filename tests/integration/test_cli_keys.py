@@ -107,6 +107,29 @@ def test_import_reads_scan_output(kvorum: Shell, store: Client, tmp_path: Path) 
     assert store.get(b"copy/\xfe").value == b"\xff"
 
 
+def test_import_of_truncated_export_writes_nothing(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    store.put_many(dict.fromkeys("abc", "1"))
+    lines = kvorum("export").splitlines(keepends=True)
+    assert list(map(json.loads, lines)) == [{"key": key, "value": "1"} for key in "abc"]
+    (tmp_path / "cut").write_text("".join(lines[:2]))
+    command = ("import", str(tmp_path / "cut"), "--add-prefix", "new/")
+    assert "line 2: the export is truncated" in kvorum(*command, code=2)
+    assert store.count(prefix="new/") == 0
+    assert kvorum(*command, "--allow-partial") == "imported 2 keys\n"
+
+
+def test_consul_folder_without_flags_needs_format(
+    kvorum: Shell, store: Client, tmp_path: Path
+) -> None:
+    file = tmp_path / "kv.json"
+    file.write_text('[{"key": "shop/", "value": ""}, {"key": "shop/host", "value": "ZGIx"}]')
+    assert "base64" in kvorum("import", str(file), code=2)
+    kvorum("import", str(file), "--format", "consul", "--strip-prefix", "shop/")
+    assert [(item.key, item.value) for item in store.scan()] == [(b"host", b"db1")]
+
+
 def test_import_warns_about_an_empty_file(kvorum: Shell, tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     assert "contains no keys" in warning_of(kvorum, "import", str(tmp_path / "empty"))

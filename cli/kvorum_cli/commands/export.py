@@ -13,7 +13,7 @@ from typing import BinaryIO
 import click
 
 from kvorum import AsyncClient, Item
-from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, export_line
+from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, ExportWriter
 from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.settings import Command, UserPath, call, settings
@@ -72,17 +72,13 @@ def _export_to_standard_output(prefix: bytes) -> None:
 async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO) -> int:
     """Write all keys with `prefix` to `output`, and return their number."""
     expiries = Expiries(client)
-    count = size_bytes = 0
+    writer = ExportWriter(output)
     with progress_bar("exporting", hidden=output.isatty()) as show:
         async for items in _batches(client.scan(prefix=prefix)):
-            entries = await expiries.entries(items)
-            lines = "".join(map(export_line, entries)).encode()
-            written = 0
-            while written < len(lines):  # with PYTHONUNBUFFERED, a write can be partial
-                written += output.write(lines[written:])
-            count, size_bytes = count + len(entries), size_bytes + len(lines)
-            show(key_count(count), size_bytes, None)
-    return count
+            writer.add(await expiries.entries(items))
+            show(key_count(writer.count), writer.size_bytes, None)
+    writer.finish()
+    return writer.count
 
 
 async def _batches(items: AsyncIterator[Item]) -> AsyncIterator[list[Item]]:

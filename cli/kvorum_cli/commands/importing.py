@@ -24,9 +24,9 @@ import click
 
 from kvorum import AsyncClient, InvalidRequest, LeaseNotFound, PermissionDenied, Put
 from kvorum_cli.commands.json_stream import InputError
-from kvorum_cli.commands.key_files import Entry, EntryReader
+from kvorum_cli.commands.key_files import FORMATS, Entry, EntryReader
 from kvorum_cli.commands.kv import STANDARD_INPUT, quoted_key
-from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import key_count, write_json, write_line, write_note
@@ -53,8 +53,19 @@ BATCH_BYTES_MAX = 4 << 20
     help="Remove this prefix, which every key must have.",
 )
 @click.option("--add-prefix", default="", metavar="PREFIX", help="Then prepend this to every key.")
+@click.option(
+    "--format", "file_format", type=click.Choice(FORMATS), help="Format of FILE. [detected]"
+)
+@click.option("--allow-partial", is_flag=True, help="Accept an export that lacks its last line.")
 @click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
-def import_(file: str, strip_prefix: str, add_prefix: str, dry_run: bool) -> None:
+def import_(
+    file: str,
+    strip_prefix: str,
+    add_prefix: str,
+    file_format: str | None,
+    allow_partial: bool,
+    dry_run: bool,
+) -> None:
     """Write the keys in FILE to the cluster.
 
     FILE, or '-' for standard input, is the output of 'kvorum export', 'kvorum scan -o json',
@@ -67,7 +78,15 @@ def import_(file: str, strip_prefix: str, add_prefix: str, dry_run: bool) -> Non
         spool = Spool(temporary)
         try:
             with _opened(file) as opened:
-                _read(opened, name, spool, os.fsencode(strip_prefix), os.fsencode(add_prefix))
+                reader = EntryReader(opened, file_format, allow_partial=allow_partial)
+                old, new = os.fsencode(strip_prefix), os.fsencode(add_prefix)
+                # In a pipeline, the preceding command may be drawing its own progress bar.
+                with progress_bar("checking", hidden=not opened.seekable()) as show:
+                    _read(reader, spool, old, new, show)
+            if not spool.count:
+                write_note(f"{name} contains no keys; check the command that produced it")
+            for warning, line in reader.warnings.items():
+                write_note(f"{name}, line {line}: {warning}")
             if dry_run:
                 _report_dry_run(spool.count, call(lambda client: _count_existing(client, spool)))
             else:
@@ -147,23 +166,14 @@ def _opened(file: str) -> Iterator[BinaryIO]:
         yield opened
 
 
-def _read(file: BinaryIO, name: str, spool: Spool, old: bytes, new: bytes) -> None:
-    """Parse the key-value pairs in `file`, and append them to the temporary storage `spool`.
-
-    In each key, the prefix `old` is replaced with `new`. `name` is the file name to show in
-    warnings. Raise `InputError` at the first invalid pair.
-    """
-    reader = EntryReader(file)
-    # In a pipeline, the preceding command may be drawing its own progress bar.
-    with progress_bar("checking", hidden=not file.seekable()) as show:
-        for line, entry in reader:
-            spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
-            if spool.count % BATCH_ENTRIES_MAX == 0:
-                show(key_count(spool.count), spool.size_bytes, None)
-    if not spool.count:
-        write_note(f"{name} contains no keys; check the command that produced it")
-    for warning, line in reader.warnings.items():
-        write_note(f"{name}, line {line}: {warning}")
+def _read(reader: EntryReader, spool: Spool, old: bytes, new: bytes, show: Show) -> None:
+    """Append all entries to `spool`, with the key prefix `old` replaced by `new`."""
+    for line, entry in reader:
+        if old and entry.key == old and not new and not entry.value:
+            continue  # the entry of the stripped folder, whose key would be empty
+        spool.add(line, entry._replace(key=renamed(line, entry.key, old, new)))
+        if spool.count % BATCH_ENTRIES_MAX == 0:
+            show(key_count(spool.count), spool.size_bytes, None)
 
 
 def renamed(line: int, key: bytes, old: bytes, new: bytes) -> bytes:

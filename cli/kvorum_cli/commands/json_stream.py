@@ -81,6 +81,10 @@ class JsonStream:
         self.peek()
         return pattern.match(self._text, self._position) is not None
 
+    def ended_with(self, text: str) -> bool:
+        """Return whether the source of the value that was just consumed ends with `text`."""
+        return self._text.endswith(text, 0, self._position)
+
     def take(self, expected: str) -> str:
         """Consume and return the next character, which must be one of those in `expected`."""
         found = self.peek()

@@ -1,8 +1,7 @@
 """The file format of ``kvorum export``, and the other formats that ``kvorum import`` reads.
 
-docs/guide/moving-keys.md describes them. The format is detected from the structure of the JSON:
-entries at the top level or in an array, under ``items`` (``kvorum scan``) or under ``kvs`` (etcd).
-Consul's entries have the field ``flags``.
+docs/guide/moving-keys.md describes them. Entries under ``items`` (``kvorum scan``) or ``kvs``
+(etcd) have a known format. All other entries of a file share one format, detected from the fields.
 """
 
 from __future__ import annotations
@@ -10,11 +9,12 @@ from __future__ import annotations
 import base64
 import json
 import re
+import tempfile
 from collections.abc import Iterator
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 from kvorum_cli.commands.json_stream import InputError, JsonStream
-from kvorum_cli.views.output import json_field
+from kvorum_cli.views.output import json_field, write_all
 
 INCOMPLETE_FIELD = "incomplete"
 INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the last key"}) + "\n"
@@ -22,17 +22,27 @@ INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the
 
 ``kvorum import`` rejects input that contains this line, so a partial export is not imported.
 """
+FIRST_ENDING, LAST_ENDING = " \t }", "\t \t}"
+"""The endings of the first and the last entry of an export, which reveal a truncation.
+
+They are whitespace because a trailer line would break scripts that expect a key in every line,
+and release 0.3.0 rejects unknown fields.
+"""
+FORMATS = ("kvorum", "consul", "etcd")
 TTL_SECONDS_MAX = 1e15
 """A larger TTL does not fit in a request. The cluster enforces a lower limit."""
 
 _FIELDS = frozenset({"key", "value", "key_encoding", "value_encoding", "ttl", "lease"})
 _METADATA = frozenset({"create_revision", "mod_revision", "version"})
+_KVORUM_ONLY = (_FIELDS | _METADATA) - {"key", "value"}
 _CONSUL_METADATA = frozenset({"flags", "namespace", "partition"})
 _ENTRY_START = re.compile(r'\{\s*"(key|value)"')
-_FORMATS = (
+_SOURCES = (
     "the input must come from 'kvorum export', 'kvorum scan -o json', 'etcdctl get -w json' or "
     "'consul kv export'"
 )
+
+Fields = dict[str, Any]
 
 
 class Entry(NamedTuple):
@@ -65,31 +75,143 @@ def export_line(entry: Entry) -> str:
     return json.dumps(fields) + "\n"
 
 
-class EntryReader:
-    """Iterates over `(line number, entry)` for each key in a file. Raises `InputError`."""
+class ExportWriter:
+    """Writes an export to `file`. Holds back one line, because the last line has its own ending."""
 
     def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._held = ""
+        self.count = 0
+        self.size_bytes = 0
+
+    def add(self, entries: list[Entry]) -> None:
+        """Append `entries`."""
+        lines = []
+        for entry in entries:
+            lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
+            self._held = export_line(entry)
+            self.count += 1
+        self._write("".join(lines))
+
+    def finish(self) -> None:
+        """Write the last line."""
+        self._write(self._marked(LAST_ENDING) if self.count > 1 else self._held)
+
+    def _marked(self, ending: str) -> str:
+        return self._held if self._file.isatty() else self._held.removesuffix("}\n") + ending + "\n"
+
+    def _write(self, text: str) -> None:
+        write_all(self._file, text.encode())
+        self.size_bytes += len(text)
+
+
+class EntryReader:
+    """Iterates over `(line number, entry)` for each key in a file. Raises `InputError`.
+
+    `file_format` is one of `FORMATS`, or None to detect it.
+    """
+
+    def __init__(
+        self, file: BinaryIO, file_format: str | None = None, *, allow_partial: bool = False
+    ) -> None:
         self._stream = JsonStream(file)
+        self._format = self._given_format = file_format
+        self._allow_partial = allow_partial
         self.warnings: dict[str, int] = {}
         """Each kind of information that an import would lose, and the first line that has it."""
 
     def __iter__(self) -> Iterator[tuple[int, Entry]]:
         stream = self._stream
+        unfinished = line = 0
         while first := stream.peek():
+            line = stream.line
             if stream.starts_with(_ENTRY_START):
-                yield self._entry(stream.line, stream.value())
+                fields = stream.value()
+                if stream.line == line:  # otherwise the whitespace is indentation
+                    # A count also works for exports that were concatenated or sorted.
+                    unfinished += stream.ended_with(FIRST_ENDING) - stream.ended_with(LAST_ENDING)
+                yield self._top_level_entry(line, fields)
             elif first == "[":
-                yield from self._array()
+                yield from self._top_level_array()
             elif first == "{":
                 yield from self._object()
             else:
-                raise InputError(
-                    stream.line, f"expected a JSON object, but found {first!r}; {_FORMATS}"
-                )
+                raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
+        if unfinished > 0 and not self._allow_partial:
+            raise InputError(
+                line,
+                "the export is truncated: its last line is missing; export the keys again, or use "
+                "--allow-partial if you removed lines on purpose",
+            )
 
-    def _array(self) -> Iterator[tuple[int, Entry]]:
+    def _elements(self) -> Iterator[tuple[int, Fields]]:
         for _ in self._stream.elements("]"):
-            yield self._entry(self._stream.line, self._stream.value())
+            line = self._stream.line
+            yield line, _as_fields(line, self._stream.value())
+
+    def _top_level_entry(self, line: int, value: object) -> tuple[int, Entry]:
+        fields = _as_fields(line, value)
+        self._detect(line, fields, default="kvorum")
+        return self._entry(line, fields, self._format)
+
+    def _top_level_array(self) -> Iterator[tuple[int, Entry]]:
+        elements = self._elements()
+        if self._format is None:
+            yield from self._until_detected(elements)
+        for line, fields in elements:
+            self._detect(line, fields)
+            yield self._entry(line, fields, self._format)
+
+    def _until_detected(
+        self, elements: Iterator[tuple[int, Fields]]
+    ) -> Iterator[tuple[int, Entry]]:
+        """Buffer `elements` until one of them determines the format, and then yield them."""
+        start, encoded, plain = self._stream.line, 0, 0
+        with tempfile.TemporaryFile("w+", encoding="ascii") as held:
+            for line, fields in elements:
+                held.write(json.dumps([line, fields]) + "\n")
+                self._detect(line, fields)
+                if self._format:
+                    break
+                if not _is_base64(value := fields.get("value") or ""):
+                    plain += 1
+                elif value:
+                    encoded += 1
+            # A majority is enough, so that one typo does not turn a Consul file into text.
+            if self._format is None and encoded > plain:
+                raise InputError(
+                    start,
+                    "the format is ambiguous: values look like base64, but no entry has Consul's "
+                    '"flags"; use --format consul to decode them, or --format kvorum to import '
+                    "them as text",
+                )
+            held.seek(0)
+            for line, fields in map(json.loads, held):
+                yield self._entry(line, fields, self._format)
+
+    def _detect(self, line: int, fields: Fields, default: str | None = None) -> None:
+        """Set the format of the file from one entry, or check that the entry agrees with it."""
+        if self._given_format:
+            return
+        # Unlike 'kvorum scan', etcdctl omits a lease of 0.
+        may_be_etcd = "mod_revision" in fields and "lease" not in fields
+        if may_be_etcd and _is_base64(fields.get("key")) and _is_base64(fields.get("value", "")):
+            raise InputError(
+                line,
+                "the format is ambiguous: the key and value look like base64 from etcdctl; use "
+                "--format etcd to decode them, or --format kvorum to import them as text",
+            )
+        if "flags" in fields:
+            found: str | None = "consul"
+        else:
+            found = default if _KVORUM_ONLY.isdisjoint(fields) else "kvorum"
+        if found and self._format not in (None, found):
+            raise InputError(
+                line,
+                f"the format is ambiguous: this entry looks like {found}, but earlier ones like "
+                f"{self._format}; use --format consul if all values are base64, or split the file",
+            )
+        self._format = self._format or found
 
     def _object(self) -> Iterator[tuple[int, Entry]]:
         """Parse one top-level JSON object of an import file, and yield `(line number, entry)` for
@@ -103,7 +225,7 @@ class EntryReader:
             stream.take(":")
             if name in ("items", "kvs") and stream.peek() == "[":
                 has_array = True
-                yield from self._array() if name == "items" else self._etcd_array()
+                yield from self._listed("kvorum" if name == "items" else "etcd")
             else:
                 fields[name] = stream.value()
             if len(fields) > len(_FIELDS | _METADATA):
@@ -112,20 +234,20 @@ class EntryReader:
             self.warnings.setdefault("etcdctl listed only part of the range (--limit)", line)
         # etcdctl omits "kvs" if the range is empty.
         if not has_array and set(fields) != {"header"}:
-            yield self._entry(line, fields)
+            yield self._top_level_entry(line, fields)
 
-    def _etcd_array(self) -> Iterator[tuple[int, Entry]]:
-        stream, line = self._stream, self._stream.line
+    def _listed(self, file_format: str) -> Iterator[tuple[int, Entry]]:
+        """Yield the entries of an array whose format is known from its name."""
+        line = self._stream.line
+        if self._given_format not in (None, file_format):
+            raise InputError(
+                line, f"the format is {file_format}, not {self._given_format}; omit --format"
+            )
         count, has_values = 0, False
-        for _ in stream.elements("]"):
-            at, fields = stream.line, stream.value()
+        for at, fields in self._elements():
             count += 1
-            if isinstance(fields, dict):
-                has_values = has_values or "value" in fields
-                # etcdctl omits empty values.
-                fields = {"value": "", **fields}
-                fields["key_encoding"] = fields["value_encoding"] = "base64"
-            yield self._entry(at, fields)
+            has_values = has_values or "value" in fields
+            yield self._entry(at, fields, file_format)
         if count and not has_values:
             raise InputError(
                 line,
@@ -134,25 +256,26 @@ class EntryReader:
                 "all values really are empty",
             )
 
-    def _entry(self, line: int, fields: object) -> tuple[int, Entry]:
-        if not isinstance(fields, dict):
-            raise InputError(
-                line,
-                f"the input contains {_shown(fields)}, which is not a JSON object with a key and a "
-                f"value; {_FORMATS}",
-            )
+    def _entry(self, line: int, fields: Fields, file_format: str | None) -> tuple[int, Entry]:
         if INCOMPLETE_FIELD in fields:
             raise InputError(
                 line,
                 "the input is incomplete because the export that wrote this input failed; export "
                 "the keys again with 'kvorum export'",
             )
-        unknown = fields.keys() - _FIELDS - _METADATA
-        if "flags" in fields:
-            unknown -= _CONSUL_METADATA
+        if file_format in ("consul", "etcd"):
             fields.setdefault("value_encoding", "base64")
-            if fields["flags"]:
-                self.warnings.setdefault("Consul's flags are not imported", line)
+            # etcdctl omits empty values, and a Consul folder needs none.
+            is_optional = file_format == "etcd" or str(fields.get("key")).endswith("/")
+            if is_optional and fields.get("value") is None:
+                fields["value"] = ""
+        if file_format == "etcd":
+            fields["key_encoding"] = "base64"
+        if fields.get("flags"):
+            self.warnings.setdefault("Consul's flags are not imported", line)
+        unknown = fields.keys() - _FIELDS - _METADATA
+        if file_format == "consul":
+            unknown -= _CONSUL_METADATA
         if unknown:
             raise InputError(
                 line,
@@ -176,12 +299,37 @@ class EntryReader:
         return line, Entry(key, value, ttl, str(lease or ""))
 
 
+def _as_fields(line: int, value: object) -> Fields:
+    if not isinstance(value, dict):
+        raise InputError(
+            line,
+            f"the input contains {_shown(value)}, which is not a JSON object with a key and a "
+            f"value; {_SOURCES}",
+        )
+    return value
+
+
+def _from_base64(text: str) -> bytes:
+    # The base64 program wraps long lines, and Consul accepts that.
+    return base64.b64decode(text.replace("\r", "").replace("\n", ""), validate=True)
+
+
+def _is_base64(value: object) -> bool:
+    if not isinstance(value, str):
+        return False
+    try:
+        _from_base64(value)
+    except ValueError:
+        return False
+    return True
+
+
 def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
     """Return the key or the value of an imported JSON object as bytes. `fields` is the parsed
     object, and `name` is "key" or "value".
     """
     if name not in fields:
-        remedy = _FORMATS if name == "key" else "add it, or run the scan without --keys-only"
+        remedy = _SOURCES if name == "key" else "add it, or run the scan without --keys-only"
         raise InputError(line, f'the entry has no field "{name}"; {remedy}')
     text, encoding = fields[name], fields.get(f"{name}_encoding")
     if not isinstance(text, str):
@@ -191,7 +339,7 @@ def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:
             line, f'"{name}_encoding" is {_shown(encoding)}; it must be "base64" or be omitted'
         )
     try:
-        return base64.b64decode(text, validate=True) if encoding else text.encode()
+        return _from_base64(text) if encoding else text.encode()
     except UnicodeEncodeError:
         raise InputError(line, f'"{name}" is not valid UTF-8; save the file as UTF-8') from None
     except ValueError:

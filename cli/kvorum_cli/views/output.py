@@ -14,7 +14,7 @@ import os
 import shlex
 import sys
 from pathlib import Path
-from typing import TextIO
+from typing import BinaryIO, TextIO
 
 from kvorum import Item
 
@@ -121,6 +121,13 @@ def write_line(line: str) -> None:
     sys.stdout.write(line + "\n")
 
 
+def write_all(file: BinaryIO, data: bytes) -> None:
+    """Write all of `data`. With PYTHONUNBUFFERED, a write to standard output can be partial."""
+    written = 0
+    while written < len(data):
+        written += file.write(data[written:])
+
+
 def write_note(line: str) -> None:
     """Write one line to standard error, prefixed with the program name."""
     write_stderr(f"kvorum: {line}\n")
@@ -155,6 +162,6 @@ def write_value(value: bytes, *, raw: bool) -> None:
         )
         return
     sys.stdout.flush()
-    sys.stdout.buffer.write(value)
+    write_all(sys.stdout.buffer, value)
     if not raw and is_text(value):
         sys.stdout.buffer.write(b"\n")

@@ -9,7 +9,13 @@ import pytest
 
 from kvorum_cli.commands.importing import Spool, renamed
 from kvorum_cli.commands.json_stream import CHUNK_BYTES, InputError
-from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, EntryReader, export_line
+from kvorum_cli.commands.key_files import (
+    INCOMPLETE_LINE,
+    Entry,
+    EntryReader,
+    ExportWriter,
+    export_line,
+)
 from kvorum_cli.commands.new_file import new_file
 
 VALID_LINE = '{"key": "a", "value": "1"}\n'
@@ -38,8 +44,8 @@ DOCUMENTS = {
 }
 
 
-def read(data: bytes) -> list[Entry]:
-    return [entry for _, entry in EntryReader(io.BytesIO(data))]
+def read(data: bytes, file_format: str | None = None) -> list[Entry]:
+    return [entry for _, entry in EntryReader(io.BytesIO(data), file_format)]
 
 
 @pytest.mark.parametrize("source", DOCUMENTS)
@@ -61,6 +67,56 @@ def test_export_lines_are_printable_ascii_and_read_back() -> None:
     assert text.isascii()
     assert text.replace("\n", "").isprintable()
     assert read(text.encode()) == entries
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 3])
+def test_export_truncated_at_any_byte_is_rejected(count: int) -> None:
+    entries = [Entry(b"%d" % n, b"v") for n in range(count)]
+    writer = ExportWriter(file := io.BytesIO())
+    writer.add(entries[:1])
+    writer.add(entries[1:])
+    writer.finish()
+    whole = file.getvalue()
+    assert read(whole.strip()) == entries
+    assert read(b"\r\n".join(reversed(whole.splitlines()))) == entries[::-1]
+    for size in range(1, len(whole) - 1):
+        for data in (whole[:size], whole[:size] + whole):
+            with pytest.raises(InputError):
+                read(data)
+
+
+BARE, FLAGGED = '{"key": "YQ==", "value": "ZGIx"}', '{"key": "b", "flags": 0, "value": "eA=="}'
+PLAIN, FROM_ETCD = VALID_LINE, '{"key": "YQ==", "mod_revision": 2, "value": "ZGIx"}'
+
+
+@pytest.mark.parametrize(
+    ("text", "file_format", "values"),
+    [
+        (f"[{BARE}, {FLAGGED}, {BARE}]", None, [b"db1", b"x", b"db1"]),
+        (f"[{BARE}, {PLAIN}]", None, [b"ZGIx", b"1"]),
+        (BARE, None, [b"ZGIx"]),
+        (f"[{BARE}]", "kvorum", [b"ZGIx"]),
+        (BARE + FLAGGED, "consul", [b"db1", b"x"]),
+        (
+            r'[{"key": "a/", "value": null}, {"key": "b", "value": "ZG\nIx"}]',
+            "consul",
+            [b"", b"db1"],
+        ),
+        (FROM_ETCD, "etcd", [b"db1"]),
+    ],
+)
+def test_format_applies_to_the_whole_file(
+    text: str, file_format: str | None, values: list[bytes]
+) -> None:
+    assert [entry.value for entry in read(text.encode(), file_format)] == values
+
+
+@pytest.mark.parametrize(
+    "text", [f"[{BARE}]", f"[{BARE}, {BARE}, {PLAIN}]", BARE + FLAGGED, FLAGGED + BARE, FROM_ETCD]
+)
+def test_ambiguous_format_is_rejected(text: str) -> None:
+    with pytest.raises(InputError, match=r"ambiguous.*--format"):
+        read(text.encode())
 
 
 def test_chunk_boundary_may_fall_anywhere() -> None:
