@@ -1,13 +1,27 @@
-"""The consensus options of a cluster: the protocol and the write quorum.
+"""The consensus options of a cluster: the protocol, the write quorum and the number of replicas.
 
-Both are fixed when the cluster is created. The CLI and the nodes share this module so that they
-validate them identically. ``docs/reference/consensus.md`` explains how to choose.
+The CLI and the nodes share this module so that they use the same defaults and checks.
+``docs/reference/consensus.md`` explains how to choose.
 """
 
 PROTOCOLS = ("raft", "paxos")
 PROTOCOL_DEFAULT = "raft"
 FLEXIBLE_QUORUM_PROTOCOLS = frozenset({"paxos"})
 """The protocols that support a configurable write quorum."""
+VOTERS_MAX = 7
+"""The maximum number of voters per group. More slow down every write and add little safety."""
+REPLICAS_DEFAULT_HELP = f"one per node, up to {VOTERS_MAX}; up to 3 with several partitions"
+
+
+def default_replicas(*, nodes: int, partitions: int) -> int:
+    """Return the number of replicas of each partition of a new cluster.
+
+    >>> [default_replicas(nodes=nodes, partitions=1) for nodes in (1, 5, 9)]
+    [1, 5, 7]
+    >>> [default_replicas(nodes=nodes, partitions=16) for nodes in (1, 5, 9)]
+    [1, 3, 3]
+    """
+    return min(nodes, VOTERS_MAX if partitions == 1 else 3)
 
 
 def write_quorum_problem(write_quorum: int, *, replicas: int, protocol: str) -> str | None:

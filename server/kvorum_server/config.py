@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from kvorum_proto.agreement import PROTOCOL_DEFAULT
+from kvorum_proto.agreement import PROTOCOL_DEFAULT, REPLICAS_DEFAULT_HELP
 from kvorum_proto.net.certificate_names import parse_san_patterns
 from kvorum_server.types import FEATURE_LEVEL
 
@@ -82,7 +82,9 @@ class Config:
     partitions: int = _option(
         1, "Number of partitions of a new cluster; cannot be changed later.", 1
     )
-    replicas: int = _option(3, "Number of replicas of each partition of a new cluster.", 1)
+    replicas: int = _option(
+        0, f"Number of replicas of each partition of a new cluster; 0 = {REPLICAS_DEFAULT_HELP}.", 0
+    )
     consensus: str = _option(
         "",
         "Consensus protocol of a new cluster: raft (the default) or paxos (Multi-Paxos); "

@@ -31,6 +31,7 @@ from kvorum_cli.settings import (
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
 from kvorum_cli.views.table import human_size
+from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.wire.backup_file import (
     FORMAT,
     BackupContents,
@@ -240,7 +241,7 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     "--replicas",
     type=Number(1),
     metavar="N",
-    help="Replicas of each partition. [3, or fewer with fewer nodes]",
+    help=f"Replicas of each partition. [{REPLICAS_DEFAULT_HELP}]",
 )
 @click.option(
     "--write-quorum",

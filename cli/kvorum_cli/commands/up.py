@@ -20,7 +20,7 @@ from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, LocalNode, lo
 from kvorum_cli.local.supervisor import run_detached, run_in_foreground
 from kvorum_cli.settings import DATA_DEFAULT, Command, Number, UserPath, settings
 from kvorum_cli.views.output import write_json, write_line, write_note
-from kvorum_proto.agreement import PROTOCOLS
+from kvorum_proto.agreement import PROTOCOLS, REPLICAS_DEFAULT_HELP
 
 NODES_MAX = 15
 
@@ -30,7 +30,7 @@ NODES_MAX = 15
     examples="""
     kvorum up
     kvorum up --nodes 5 --base-port 7500 --data /var/tmp/five
-    kvorum up --nodes 5 --replicas 5 --consensus paxos --write-quorum 2
+    kvorum up --nodes 5 --consensus paxos --write-quorum 2
     kvorum up --detach && kvorum put greeting hello; kvorum down
     """,
 )
@@ -54,7 +54,7 @@ NODES_MAX = 15
     "--replicas",
     type=Number(1),
     metavar="N",
-    help="Replicas of each partition of a new cluster. [3, or fewer with fewer nodes]",
+    help=f"Replicas of each partition of a new cluster. [{REPLICAS_DEFAULT_HELP}]",
 )
 @click.option(
     "--consensus",

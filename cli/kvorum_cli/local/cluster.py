@@ -31,7 +31,7 @@ from kvorum import TLS
 from kvorum_cli.exits import Exit, Stop, require_unix
 from kvorum_cli.settings import DATA_DEFAULT, TLS_VARIABLES, Settings
 from kvorum_cli.views.output import as_typed
-from kvorum_proto.agreement import PROTOCOL_DEFAULT, write_quorum_problem
+from kvorum_proto.agreement import PROTOCOL_DEFAULT, default_replicas, write_quorum_problem
 from kvorum_proto.durability import full_sync
 from kvorum_proto.lost_nodes import forget_lost_nodes, read_lost_nodes
 from kvorum_proto.server_extra import installation_problem
@@ -43,7 +43,6 @@ HOST = "127.0.0.1"
 PORT_MAX = 65_535
 NODES_DEFAULT = 3
 BASE_PORT_DEFAULT = 7400
-REPLICAS_DEFAULT = 3
 STOP_SECONDS = 6.0
 STOP_POLL_SECONDS = 0.05
 DNS_PORT_DISTANCE = 53
@@ -75,7 +74,7 @@ class Manifest:
 
     nodes: tuple[LocalNode, ...]
     partitions: int = 1
-    replicas: int = REPLICAS_DEFAULT
+    replicas: int = NODES_DEFAULT
     consensus: str = PROTOCOL_DEFAULT
     write_quorum: int = 0
     dns: bool = False
@@ -167,7 +166,7 @@ class ClusterOptions:
             raise Stop(
                 Exit.USAGE, f"{nodes} nodes cannot hold {self.replicas} replicas: lower --replicas"
             )
-        replicas = self.replicas or min(REPLICAS_DEFAULT, nodes)
+        replicas = self.replicas or default_replicas(nodes=nodes, partitions=self.partitions or 1)
         protocol = self.consensus or PROTOCOL_DEFAULT
         write_quorum = self.write_quorum or 0
         problem = write_quorum_problem(write_quorum, replicas=replicas, protocol=protocol)

@@ -18,8 +18,6 @@ from kvorum.testing._ports import HOST, reserve_ports
 from kvorum.testing._watchdog import watchdog
 from kvorum_proto.server_extra import installation_problem
 
-REPLICAS_MAX = 3
-
 
 class Cluster:
     """A temporary cluster of real server processes on free loopback ports, for tests.
@@ -30,8 +28,8 @@ class Cluster:
 
     Args:
         nodes: The number of nodes.
-        partitions: The number of partitions. Each has three replicas, or one per node if there are
-            fewer nodes.
+        partitions: The number of partitions. A single partition has a replica on every node, up to
+            seven. Several partitions have up to three replicas each.
         options: Additional command-line arguments of `kvorum-server`, such as
             `["--consensus", "paxos"]`.
 
@@ -63,7 +61,6 @@ class Cluster:
             arguments = [
                 *("--initial-cluster", ",".join(map("=".join, addresses.items()))),
                 *("--partitions", str(partitions)),
-                *("--replicas", str(min(nodes, REPLICAS_MAX))),
                 *options,
             ]
             self.nodes = tuple(

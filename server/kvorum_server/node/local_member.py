@@ -24,6 +24,7 @@ from kvorum_server.placement.bootstrap import (
     choices_of,
     common_level,
     configured_choices,
+    initial_replicas,
     make_bootstrap,
 )
 from kvorum_server.storage.wal import Position, WriteAheadLog
@@ -248,7 +249,7 @@ class LocalMember:
             zones={name: hello.zone for name, hello in hellos.items()},
             weights={name: hello.weight for name, hello in hellos.items()},
             partitions=config.partitions,
-            replicas=min(config.replicas, len(members)),
+            replicas=initial_replicas(config, len(members)),
             protocol=config.protocol,
             write_quorum=config.write_quorum,
             initial_cluster_hash=self._initial_cluster.hash,

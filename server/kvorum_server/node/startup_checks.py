@@ -17,7 +17,7 @@ from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.config import Config, ConfigError
 from kvorum_server.initial_cluster import InitialCluster, is_wildcard, split_address
-from kvorum_server.placement.bootstrap import choices_of, configured_choices
+from kvorum_server.placement.bootstrap import choices_of, configured_choices, initial_replicas
 
 
 def check_first_start(config: Config, initial_cluster: InitialCluster | None) -> None:
@@ -32,7 +32,7 @@ def check_first_start(config: Config, initial_cluster: InitialCluster | None) ->
         raise ConfigError(
             f"--name {config.name!r} is not listed in --initial-cluster; use a listed name"
         )
-    replicas = min(config.replicas, len(initial_cluster.members))
+    replicas = initial_replicas(config, len(initial_cluster.members))
     problem = write_quorum_problem(config.write_quorum, replicas=replicas, protocol=config.protocol)
     if problem:
         raise ConfigError(problem)

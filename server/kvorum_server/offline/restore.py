@@ -17,9 +17,10 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
+from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.durability import full_sync
 from kvorum_proto.peer_pb2 import Bootstrap
@@ -56,7 +57,6 @@ from kvorum_server.types import (
 )
 
 REVISION_BUMP_MAX = 1 << 48
-REPLICAS_DEFAULT = 3
 PARTITIONS_MAX = 1 << 16
 STAGING_SUFFIX = ".restoring"
 FLUSH_BYTES = 64 * MIB
@@ -76,6 +76,7 @@ class Restore:
     cluster: InitialCluster
     token: str
     replicas: int
+    """The number of replicas of each partition, or 0 for the default."""
     partitions: int | None = None
     """The number of partitions of the restored cluster, or None for as many as in the backup."""
     revision_bump: int = REVISION_BUMP_DEFAULT
@@ -179,6 +180,10 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
     with wanted.file.open("rb") as file:
         reader = BackupReader(file, str(wanted.file))
         _check_header(reader.header, str(wanted.file))
+        if not wanted.replicas:
+            partitions = wanted.partitions or reader.header.partitions
+            replicas = default_replicas(nodes=len(wanted.cluster.members), partitions=partitions)
+            wanted = replace(wanted, replicas=replicas)
         bootstrap = wanted.bootstrap(reader.header, reader.stated_checksum)
         identity = wanted.identity(wanted.name, reader.stated_checksum)
         groups = {
@@ -357,7 +362,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
     options.add_argument(
         "--replicas",
         type=_number(1, 1 << 16),
-        help=f"Replicas of each partition. [{REPLICAS_DEFAULT}, or fewer with fewer nodes]",
+        help=f"Replicas of each partition. [{REPLICAS_DEFAULT_HELP}]",
     )
     options.add_argument(
         "--partitions",
@@ -377,7 +382,7 @@ def _parse_arguments(arguments: Sequence[str]) -> Restore:
         name=given.name,
         cluster=cluster,
         token=given.token,
-        replicas=given.replicas or min(REPLICAS_DEFAULT, len(cluster.members)),
+        replicas=given.replicas or 0,
         partitions=given.partitions,
         revision_bump=given.revision_bump,
         revision_min=given.revision_min,

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from kvorum_proto.agreement import write_quorum_problem
+from kvorum_proto.agreement import default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -99,6 +99,12 @@ def make_bootstrap(
         write_quorum=write_quorum,
         level=level,
     )
+
+
+def initial_replicas(config: Config, nodes: int) -> int:
+    """Return the replicas per partition of a new cluster with `nodes` nodes."""
+    default = default_replicas(nodes=nodes, partitions=config.partitions)
+    return min(config.replicas, nodes) or default
 
 
 def common_level(hellos: Iterable[PeerHello]) -> int:

@@ -8,6 +8,7 @@ them and serves queries about them.
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
+from kvorum_proto.agreement import VOTERS_MAX
 from kvorum_proto.command_pb2 import (
     AddMember,
     DrainMember,
@@ -39,8 +40,6 @@ the existing member.
 """
 
 MEMBERS_MAX = 64
-VOTERS_MAX = 7
-"""The maximum number of voters per group. More slow down every write and add little safety."""
 
 
 @dataclass(slots=True)

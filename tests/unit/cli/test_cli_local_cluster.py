@@ -66,9 +66,12 @@ def test_new_cluster_has_three_nodes_on_default_ports(tmp_path: Path) -> None:
     assert not (tmp_path / "new").exists(), "nothing is written until a node starts"
 
 
-def test_default_replicas_are_capped_by_node_count() -> None:
-    assert ClusterOptions(nodes=1).manifest().replicas == 1
-    assert ClusterOptions(nodes=5).manifest().replicas == 3
+@pytest.mark.parametrize(
+    ("nodes", "partitions", "replicas"),
+    [(1, None, 1), (5, None, 5), (9, 1, 7), (2, 4, 2), (5, 4, 3)],
+)
+def test_default_replicas_depend_on_nodes_and_partitions(nodes, partitions, replicas) -> None:
+    assert ClusterOptions(nodes=nodes, partitions=partitions).manifest().replicas == replicas
 
 
 def test_existing_cluster_keeps_its_settings(tmp_path: Path) -> None:
@@ -121,7 +124,7 @@ def test_cluster_without_data_can_be_reconfigured(tmp_path: Path) -> None:
             "a write quorum of 2 needs --consensus paxos: raft always uses a majority",
         ),
         (
-            ClusterOptions(nodes=5, consensus="paxos", write_quorum=4),
+            ClusterOptions(nodes=5, replicas=3, consensus="paxos", write_quorum=4),
             "a write quorum of 4 is more than the 3 replicas of a partition; lower it",
         ),
     ],

@@ -401,6 +401,14 @@ def command(directory: Path, *more: str) -> list[str]:
     ]
 
 
+@pytest.mark.parametrize(("more", "replicas"), [((), 5), (("--partitions", "2"), 3)])
+def test_default_replicas_are_those_of_a_new_cluster(tmp_path, more, replicas) -> None:
+    file_of(tmp_path / "a.kvb")
+    five = f"{CLUSTER},n4=127.0.0.1:7504,n5=127.0.0.1:7505"
+    assert main(command(tmp_path, "--initial-cluster", five, *more)) == 0
+    assert bootstrap_record(tmp_path / "n1").replicas == replicas
+
+
 def test_subcommand_prints_progress_and_result_as_json(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
