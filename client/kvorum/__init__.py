@@ -9,7 +9,7 @@ This module is the entire public API. Names that start with an underscore may ch
 from kvorum._blocking import BlockingEvent
 from kvorum._blocking_client import Client
 from kvorum._client import AsyncClient
-from kvorum._cluster.problems import problems_of
+from kvorum._cluster.problems import fault_tolerance_of, problems_of
 from kvorum._cluster.risks import risks_of
 from kvorum._core.balancing import Balancing
 from kvorum._core.endpoints import DEFAULT_ENDPOINTS
@@ -95,6 +95,7 @@ from kvorum._types import (
     Duration,
     Event,
     ExpectedMember,
+    FaultTolerance,
     Grant,
     GroupMembers,
     GroupStatus,
@@ -176,6 +177,7 @@ __all__ = [
     "Election",
     "Event",
     "ExpectedMember",
+    "FaultTolerance",
     "FencedResource",
     "Field",
     "FutureRevision",
@@ -255,6 +257,7 @@ __all__ = [
     "WrongGroup",
     "WrongLoop",
     "__version__",
+    "fault_tolerance_of",
     "problems_of",
     "risks_of",
 ]

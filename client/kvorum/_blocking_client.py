@@ -156,6 +156,7 @@ class Client(Blocking[AsyncClient]):
     remove_member = blocking(AsyncClient.remove_member)
     drain_member = blocking(AsyncClient.drain_member)
     move_member = blocking(AsyncClient.move_member)
+    set_replicas = blocking(AsyncClient.set_replicas)
     raise_level = blocking(AsyncClient.raise_level)
     accounts = blocking(AsyncClient.accounts)
     add_user = blocking(AsyncClient.add_user)

@@ -365,7 +365,8 @@ class GroupMembers:
         group: The number of the group; 0 is the catalog.
         voters: The names of the target voters.
         learners: The names of the target learners.
-        settled: Whether the group has exactly these members now.
+        settled: Whether the group has exactly these members now, and as many voters as
+            `AsyncClient.set_replicas` requested.
     """
 
     group: int
@@ -387,6 +388,8 @@ class Membership:
     groups: tuple[GroupMembers, ...]
     level: int = 1
     """The cluster's feature level; see `AsyncClient.raise_level`."""
+    replicas: int = 0
+    """The target number of voters of each partition; see `AsyncClient.set_replicas`."""
 
     @property
     def supported_level(self) -> int:
@@ -624,6 +627,8 @@ class GroupStatus:
     """The Unix time of the group's last backup; 0 if there was none. Below feature level 5, a node
     knows only the backups that it served.
     """
+    spare_voters: int | None = None
+    """How many more voters can fail without stopping writes. Leaders only, from release 0.4 on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -857,6 +862,22 @@ class ClusterStatus:
 
     nodes: tuple[NodeStatus, ...]
     unreachable: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FaultTolerance:
+    """How many more node failures a cluster survives.
+
+    Returned by `fault_tolerance_of`; users do not construct it.
+
+    Attributes:
+        failures: The number of nodes that can fail, whichever they are, without stopping writes or
+            losing data. None if a partition or the catalog is already unavailable.
+        text: The same as a sentence.
+    """
+
+    failures: int | None
+    text: str
 
 
 Severity: TypeAlias = Literal["critical", "warning", "note"]

@@ -83,6 +83,7 @@ def all_examples() -> Iterator[tuple[str, str]]:
 
 EXAMPLES = list(all_examples())
 ADMINISTRATION = {
+    "fault_tolerance_of",
     "problems_of",
     "risks_of",
     "AsyncClient.leases",

@@ -534,6 +534,24 @@ def _slow_network(options: Options, delay: int) -> Options:
     )
 
 
+def changing_replicas(options: Options) -> Options:
+    """Raise and lower the number of replicas while members change and fail."""
+    moving = moving_partitions(options)
+    return replace(
+        moving,
+        config=replace(moving.config, initial_level=0),
+        replicas=2,
+        resizes=0.5,
+        # These rely on a prediction of each group's future voters.
+        flip_every=0,
+        corrupt_rows_every=0,
+        lose_state_every=0,
+        wipe_every=0,
+        restore_every=0,
+        core_first=False,
+    )
+
+
 def first_feature_level(options: Options) -> Options:
     """Start the cluster at feature level 1, like one that was created by release 0.1."""
     return replace(options, config=replace(options.config, initial_level=1))
@@ -578,6 +596,7 @@ PROFILES = (
     changing_members,
     busy_changes,
     moving_partitions,
+    changing_replicas,
     catalog_without_quorum,
     many_watches,
     slow_watchers,

@@ -1,4 +1,4 @@
-"""``kvorum status``, ``kvorum compact`` and ``kvorum cluster level``.
+"""``kvorum status``, ``kvorum compact`` and ``kvorum cluster``.
 
 ``status`` must work without a quorum, so it queries each node directly: first the given endpoints,
 then every member that they report. It lists unreachable nodes with the reason. The other commands
@@ -19,13 +19,17 @@ from rich.live import Live
 
 from kvorum import (
     AsyncClient,
+    ClusterStatus,
     Compacted,
+    FaultTolerance,
     Membership,
     NodeStatus,
     PeerStatus,
     ReclaimedSpace,
     Unavailable,
+    fault_tolerance_of,
 )
+from kvorum_cli.commands.member import await_change, remaining_to_converge, wait_option
 from kvorum_cli.exits import Exit, Stop, unreachable_hint
 from kvorum_cli.settings import (
     Command,
@@ -46,6 +50,7 @@ from kvorum_cli.views.table import (
     node_table,
     print_renderables,
 )
+from kvorum_proto.agreement import VOTERS_MAX
 
 WATCH_SECONDS = 1.0
 STATUS_SECONDS_MAX = 2.0
@@ -191,12 +196,17 @@ def _parts(target: Console, views: list[NodeView]) -> list[RenderableType]:
     parts: list[RenderableType] = [headline(with_partitions[0])] if with_partitions else []
     parts.append(node_table(views))
     if statuses:
-        parts += ["", group_table(target, statuses)]
+        parts += ["", group_table(target, statuses), "", _fault_tolerance(views).text]
         if chosen := write_quorum_line(known_groups(statuses)):
-            parts += ["", chosen]
+            parts.append(chosen)
     if found := moves(statuses):
         parts += ["", move_table(target, found)]
     return parts
+
+
+def _fault_tolerance(views: list[NodeView]) -> FaultTolerance:
+    statuses = tuple(view.status for view in views if view.status is not None)
+    return fault_tolerance_of(ClusterStatus(statuses, ()))
 
 
 async def _rounds(client: AsyncClient, chosen: Settings) -> AsyncIterator[list[NodeView]]:
@@ -229,6 +239,7 @@ def json_status(views: list[NodeView]) -> dict[str, object]:
     """Return the JSON form of all node statuses and the unreachable nodes."""
     return {
         "nodes": [_json_node(view.address, view.status) for view in views if view.status],
+        "tolerated_failures": _fault_tolerance(views).failures,
         "unreachable": [
             {"name": view.name, "address": view.address, "reason": view.problem}
             for view in views
@@ -406,3 +417,35 @@ def level_hint(membership: Membership) -> str:
         return f"; every member supports {level}: 'kvorum cluster level {level}' raises it"
     old = [one.name for one in membership.members if one.supported_level < newest]
     return f"; {newest} is possible when these are upgraded: {', '.join(sorted(old))}"
+
+
+@cluster.command(
+    cls=Command,
+    examples="""
+    kvorum cluster replicas
+    kvorum cluster replicas 5
+    """,
+)
+@click.argument("count", type=Number(1, VOTERS_MAX), required=False)
+@wait_option
+def replicas(count: int | None, wait: bool) -> None:
+    """Show or change the number of replicas of each partition.
+
+    Three replicas tolerate one node failure, five two and seven three. The cluster keeps serving
+    requests during the change, and finishes it even if this command is interrupted.
+    """
+
+    async def run(client: AsyncClient) -> Membership:
+        if count is not None:
+            await client.set_replicas(count)
+            if wait:
+                await await_change(client, remaining_to_converge, "")
+        return await client.membership()
+
+    membership = call(run, "" if count is None else str(count))
+    if settings().json:
+        write_json({"replicas": membership.replicas, "settled": membership.settled})
+        return
+    line = f"{membership.replicas} replica{'s' * (membership.replicas != 1)} per partition"
+    remaining = remaining_to_converge(membership)
+    write_line(f"{line}; waiting for {remaining}" if remaining else line)

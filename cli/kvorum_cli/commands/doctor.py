@@ -12,10 +12,12 @@ import click
 from kvorum import (
     AsyncClient,
     ClusterStatus,
+    FaultTolerance,
     KvorumError,
     Malformed,
     Problem,
     Unavailable,
+    fault_tolerance_of,
     problems_of,
     risks_of,
 )
@@ -50,12 +52,19 @@ def doctor(data: Path | None) -> None:
     Lists the most severe problems first and changes nothing. Measures the local disk for up to
     three seconds. Exits with 10 if there is a warning or a critical problem.
     """
-    problems = [*_machine_problems(_existing(data)), *_cluster_problems()]
+    problems = _machine_problems(_existing(data))
+    cluster_problems, tolerance = _check_cluster()
+    problems += cluster_problems
     if path := tls_paths(settings())["tls_certificate"]:
         problems += own_certificate_problems(Path(path), time.time())
     problems.sort(key=lambda problem: SEVERITIES.index(problem.severity))
     if settings().json:
-        write_json({"problems": [dataclasses.asdict(problem) for problem in problems]})
+        write_json(
+            {
+                "problems": [dataclasses.asdict(problem) for problem in problems],
+                "tolerated_failures": tolerance.failures if tolerance else None,
+            }
+        )
     else:
         for problem in problems:
             write_line(f"{problem.severity:<9} {problem.text}")
@@ -63,6 +72,8 @@ def doctor(data: Path | None) -> None:
                 write_line(f"{'':<9} -> {problem.remedy}")
         if not problems:
             write_line("no problems found")
+        if tolerance:
+            write_line(tolerance.text)
     if any(problem.severity != "note" for problem in problems):
         raise Stop(Exit.UNHEALTHY)
 
@@ -112,12 +123,12 @@ def own_certificate_problems(path: Path, now: float) -> list[Problem]:
     ]
 
 
-def _cluster_problems() -> list[Problem]:
+def _check_cluster() -> tuple[list[Problem], FaultTolerance | None]:
     try:
         status, in_doubt = call(_query_cluster)
     except Stop as stop:
-        return [Problem("critical", str(stop), "")]
-    return [*status_problems(status), *in_doubt]
+        return [Problem("critical", str(stop), "")], None
+    return [*status_problems(status), *in_doubt], fault_tolerance_of(status)
 
 
 async def _query_cluster(client: AsyncClient) -> tuple[ClusterStatus, list[Problem]]:

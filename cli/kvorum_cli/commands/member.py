@@ -523,8 +523,8 @@ class ProgressLine:
         self._shown = text
 
     def end(self, text: str) -> None:
-        """Erase the progress line and print the final `text`."""
+        """Erase the progress line and print the final `text`, if any."""
         if self._shown and sys.stderr.isatty():
             sys.stderr.write("\r\x1b[K")
-        if not settings().json:
+        if text and not settings().json:
             write_line(text)

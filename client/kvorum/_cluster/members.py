@@ -11,7 +11,7 @@ from kvorum._cluster import status as _status
 from kvorum._core.endpoints import parse_address
 from kvorum._core.results import DONE, MEMBERS, MEMBERSHIP, Decoder, T_co
 from kvorum._core.routing import CATALOG_GROUP
-from kvorum._errors import InvalidRequest
+from kvorum._errors import InvalidRequest, Malformed
 from kvorum._io.caller import Caller
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import UINT32_MAX, as_text, as_whole
@@ -224,6 +224,34 @@ class MemberMethods(KeyValue):
         submission.set_member.zone = member.zone
         submission.set_member.weight = member.weight
         await _change(self._caller, submission, timeout)
+
+    async def set_replicas(self, replicas: int, *, timeout: Duration | None = None) -> None:
+        """Change the number of voting replicas of every partition.
+
+        Replicas are copied or deleted in the background, until `Membership.settled` is true.
+
+        Args:
+            replicas: The new number, from 1 to 7. Three tolerate one failure, and five two.
+            timeout: The deadline in seconds. Defaults to the client's `timeout`.
+
+        Raises:
+            InvalidRequest: The cluster has too few members or is below feature level 6, `replicas`
+                is below the write quorum, or it is lowered while a member is unreachable.
+
+        Example::
+
+            await kv.set_replicas(3)
+            assert (await kv.membership()).replicas == 3
+        """
+        submission = Submission()
+        submission.set_replicas.replicas = as_whole(replicas, "replicas", UINT32_MAX)
+        try:
+            await _change(self._caller, submission, timeout)
+        except Malformed:  # the catalog's leader does not know the command
+            raise InvalidRequest(
+                "changing the number of replicas requires feature level 6; upgrade all nodes, "
+                "then run 'kvorum cluster level 6'"
+            ) from None
 
     async def raise_level(self, level: int, *, timeout: Duration | None = None) -> None:
         """Raise the cluster's feature level, to finish an upgrade. The level is a version number

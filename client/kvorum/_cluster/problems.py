@@ -7,7 +7,16 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from kvorum._types import ClusterStatus, GroupStatus, NodeStatus, PeerStatus, Problem, Severity
+from kvorum._types import (
+    ClusterStatus,
+    FaultTolerance,
+    GroupStatus,
+    NodeStatus,
+    PeerStatus,
+    Problem,
+    Severity,
+)
+from kvorum_proto.agreement import VOTERS_MAX
 
 CATALOG_GROUP = 0
 LAG_MAX = 1000
@@ -25,7 +34,7 @@ SEVERITIES = ("critical", "warning", "note")
 @dataclass(frozen=True, slots=True)
 class Voters:
     """The voting members of one Raft group. `names` lists all of them, and `alive` lists those that
-    respond. `needed` is the quorum size.
+    respond. `needed` is the larger of the election quorum and the write quorum.
     """
 
     names: tuple[str, ...]
@@ -55,12 +64,56 @@ def problems_of(cluster: ClusterStatus) -> tuple[Problem, ...]:
         *(problem for node in cluster.nodes for problem in _of_node(node, cluster.nodes)),
         *_of_connections(cluster.nodes),
         *_of_zones(cluster),
+        *_of_unused_members(cluster),
         *_of_versions(cluster.nodes),
     ]
     return tuple(sorted(found, key=lambda problem: SEVERITIES.index(problem.severity)))
 
 
 problems_of.__module__ = "kvorum"
+
+
+def fault_tolerance_of(cluster: ClusterStatus) -> FaultTolerance:
+    """Compute how many more nodes can fail, as `kvorum status` does.
+
+    The weakest group decides. Learners do not count, nor do voters that are unreachable from this
+    client or from their leader, have a full disk or are rebuilding their state.
+
+    Args:
+        cluster: The result of `AsyncClient.cluster_status`.
+
+    Returns:
+        The number of failures, and a sentence that states it.
+
+    Example::
+
+        tolerance = fault_tolerance_of(await kv.cluster_status())
+        if not tolerance.failures:
+            print("do not restart a node now:", tolerance.text)
+    """
+    unavailable, spares = _missing_partitions(cluster), []
+    for group, state, leader in _voters(cluster):
+        if leader is None:
+            unavailable.append(group)
+            continue
+        spares.append(max(0, len(state.alive) - state.needed))
+        # Only the leader's number covers broken links and both halves of a joint configuration.
+        if leader.spare_voters is not None:
+            spares.append(leader.spare_voters)
+    if unavailable or not spares:
+        groups = _partitions(sorted(unavailable)) or "the cluster"
+        return FaultTolerance(None, f"writes to {groups} are unavailable")
+    failures = min(spares)
+    text = f"the data survives {failures} more node failure{'s' * (failures != 1)}"
+    return FaultTolerance(failures, text)
+
+
+fault_tolerance_of.__module__ = "kvorum"
+
+
+def _missing_partitions(cluster: ClusterStatus) -> list[int]:
+    known = {partition.group for node in cluster.nodes for partition in node.partitions}
+    return sorted(known - _replicas(cluster.nodes).keys())
 
 
 def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
@@ -78,7 +131,11 @@ def members_of(cluster: ClusterStatus) -> dict[int, PeerStatus]:
 
 def groups_without_quorum(cluster: ClusterStatus) -> set[int]:
     """Return the ids of the replication groups in which too few voters respond for a quorum."""
-    return {group for group, state, _ in _voters(cluster) if len(state.alive) < state.needed}
+    return {
+        group
+        for group, state, leader in _voters(cluster)
+        if leader is None and len(state.alive) < state.needed
+    }
 
 
 def _of_members(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
@@ -111,22 +168,23 @@ def _since(member: PeerStatus, nodes: Sequence[NodeStatus]) -> str:
     return ""
 
 
-def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, bool]]:
-    """Yield ``(group id, voters, has_leader)`` for each Raft group.
+def _voters(cluster: ClusterStatus) -> Iterator[tuple[int, Voters, GroupStatus | None]]:
+    """Yield ``(group id, voters, leader)`` for each Raft group.
 
-    `has_leader` is True if any node reports that it is the group's leader in the latest term.
+    `leader` is None unless the latest term has a leader and a write quorum responds.
     """
     members = members_of(cluster)
     responsive = {node.identity for node in cluster.nodes}
     for group, replicas in _replicas(cluster.nodes).items():
         newest = max(replicas, key=lambda replica: (replica.term, replica.log_last))
-        voters = [one.identity for one in newest.replicas if one.role != "learner"]
+        voters = [one.identity for one in newest.replicas if one.role == "voter"]
         names = {one: members[one].name if one in members else f"{one:016x}" for one in voters}
         alive = tuple(sorted(names[one] for one in voters if one in responsive))
         needed = max(newest.write_quorum, newest.election_quorum)
         state = Voters(tuple(sorted(names.values())), alive, needed)
-        has_leader = any(one.role == "leader" and one.term == newest.term for one in replicas)
-        yield group, state, has_leader
+        leaders = (one for one in replicas if one.role == "leader" and one.term == newest.term)
+        # An isolated leader may still report that role.
+        yield group, state, next(leaders, None) if len(alive) >= newest.write_quorum else None
 
 
 def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
@@ -137,18 +195,24 @@ def _of_groups(cluster: ClusterStatus, can_replace: bool) -> Iterator[Problem]:
     """
     leaderless: dict[Voters, list[int]] = defaultdict(list)
     fragile: dict[Voters, list[int]] = defaultdict(list)
-    for group, state, has_leader in _voters(cluster):
-        # An isolated leader may still report that role.
-        if not has_leader or len(state.alive) < state.needed:
+    for group, state, leader in _voters(cluster):
+        if leader is None:
             leaderless[state].append(group)
-        elif len(state.alive) == state.needed < len(state.names):
+        elif len(state.alive) <= state.needed and state.alive != state.names:
             fragile[state].append(group)
+    if groups := _missing_partitions(cluster):
+        yield Problem(
+            "critical",
+            f"no responding node holds {_partitions(groups)}; reads and writes are unavailable",
+            "start the missing nodes; if they are lost, see docs/operate/backup-and-repair.md",
+        )
     for state, groups in leaderless.items():
         yield _leaderless(state, groups)
     for state, groups in fragile.items():
         missing = sorted(set(state.names) - set(state.alive))
         yield Problem(
-            "warning",
+            # With a small write quorum, a leader can outlast the quorum that elects the next one.
+            "critical" if len(state.alive) < state.needed else "warning",
             f"one more failure stops writes to {_partitions(groups)}: "
             f"only {_listed(state.alive)} of {len(state.names)} voters respond",
             f"restart {_listed(missing, 'or')}{', or replace it' if can_replace else ''}",
@@ -246,6 +310,23 @@ def _of_zones(cluster: ClusterStatus) -> Iterator[Problem]:
             f"without zone {zone} there is no quorum for {_partitions(groups)}",
             "spread the voters over three zones",
         )
+
+
+def _of_unused_members(cluster: ClusterStatus) -> Iterator[Problem]:
+    """Yield a note if the only partition could tolerate more failures with the present members."""
+    if not any(len(node.partitions) == 1 for node in cluster.nodes):
+        return
+    members = sum(not one.learner and not one.leaving for one in members_of(cluster).values())
+    possible = min(members, VOTERS_MAX)
+    for group, state, leader in _voters(cluster):
+        is_settled = group != CATALOG_GROUP and leader is not None and not leader.waiting
+        if is_settled and (len(state.names) - 1) // 2 < (possible - 1) // 2:
+            yield Problem(
+                "note",
+                f"the keys are on only {len(state.names)} of {members} nodes "
+                f"({_listed(state.names)}); the others add no fault tolerance",
+                f"run 'kvorum cluster replicas {possible}'",
+            )
 
 
 def _of_versions(nodes: Sequence[NodeStatus]) -> Iterator[Problem]:

@@ -155,28 +155,35 @@ def _membership(result: wire.Result) -> Membership:
     message = result.members
     names = {member.identity: member.name for member in message.members}
     reports = {report.group: report for report in message.reports}
+    eligible = sum(
+        not (one.learner or one.draining or one.leaving_since) for one in message.members
+    )
+    groups = tuple(
+        _group_members(placement, reports.get(placement.group), names, eligible)
+        for placement in message.placements
+    )
     return Membership(
         members=_members(result),
         expected=tuple(
             ExpectedMember(one.name, one.address, one.learner, names.get(one.replaces, ""))
             for one in message.expected
         ),
-        groups=tuple(
-            _group_members(placement, reports.get(placement.group), names)
-            for placement in message.placements
-        ),
+        groups=groups,
         level=message.level,
+        # Nodes before release 0.4 do not report the number.
+        replicas=message.replicas
+        or max((len(one.voters) for one in groups if one.group), default=0),
     )
 
 
 def _group_members(
-    placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str]
+    placement: wire.Placement, report: wire.GroupReport | None, names: dict[int, str], eligible: int
 ) -> GroupMembers:
     """Return the voters and learners that the cluster has assigned to a Raft group. The result also
     shows whether the group's current Raft configuration matches that assignment.
 
     `placement` is the assignment, and `report` is the current configuration, if known. `names` maps
-    member IDs to node names.
+    member IDs to node names. `eligible` is the number of members that may hold partitions.
     """
     voters = {seat.identity for seat in placement.seats if seat.voter}
     learners = {seat.identity for seat in placement.seats if not seat.voter}
@@ -184,6 +191,8 @@ def _group_members(
         settled = placement.version == 0
     else:
         settled = set(report.voters) == voters and set(report.learners) == learners
+    if placement.replicas:
+        settled = settled and min(placement.replicas, eligible) <= len(voters) <= placement.replicas
     return GroupMembers(
         placement.group,
         tuple(sorted(names[voter] for voter in voters)),

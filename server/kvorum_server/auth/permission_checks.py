@@ -77,6 +77,7 @@ def authorize_catalog_command(permissions: Permissions, submission: Submission) 
             | "remove_member"
             | "replace_member"
             | "set_member"
+            | "set_replicas"
         ):
             return authorize_capability(permissions, "members")
         case (

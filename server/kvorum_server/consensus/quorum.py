@@ -94,6 +94,18 @@ def can_serve(configuration: Configuration, replicas: Collection[ReplicaId]) -> 
     return can_elect(configuration, replicas) and has_quorum(configuration, replicas)
 
 
+def spare_voters(configuration: Configuration, replicas: Collection[ReplicaId]) -> int:
+    """Return how many of `replicas` can fail, whichever they are, so that the rest can still serve.
+
+    The result is negative if `replicas` cannot serve.
+    """
+    return min(
+        _count(half, replicas)
+        - max(write_quorum(configuration, len(half)), election_quorum(configuration, len(half)))
+        for half in halves(configuration)
+    )
+
+
 def keeps_serving(
     before: Configuration, after: Configuration, replicas: Collection[ReplicaId]
 ) -> bool:

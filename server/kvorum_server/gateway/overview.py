@@ -4,6 +4,7 @@ Each node reports its own status, so the overview needs no quorum.
 """
 
 import asyncio
+import dataclasses
 from collections.abc import Sequence
 from typing import Any
 
@@ -16,6 +17,7 @@ from kvorum import (
     PeerStatus,
     PermissionDenied,
     TransactionInfo,
+    fault_tolerance_of,
     problems_of,
 )
 from kvorum._cluster.problems import groups_without_quorum
@@ -78,6 +80,7 @@ def overview_of(status: ClusterStatus, transactions: Sequence[TransactionInfo] |
         "cluster": first.cluster_id.hex() if first else "",
         "protocol": first.protocol if first else "",
         "level": first.level if first else 0,
+        "fault_tolerance": dataclasses.asdict(fault_tolerance_of(status)),
         "problems": [
             {"severity": one.severity, "text": one.text, "remedy": one.remedy}
             for one in problems_of(status)

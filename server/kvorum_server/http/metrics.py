@@ -236,9 +236,7 @@ def _spare_voters(status: StatusResponse) -> Metric:
     )
     for group in status.groups:
         if group.role == "leader":
-            heard = sum(one.heard for one in group.replicas if one.role == "voter")
-            needed = max(group.write_quorum, group.election_quorum)
-            spare.add_metric((str(group.group),), heard - needed)
+            spare.add_metric((str(group.group),), group.spare_voters)
     return spare
 
 

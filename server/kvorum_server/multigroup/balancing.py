@@ -51,13 +51,14 @@ class Balancing:
         """The number of unsuccessful transfers to each group's preferred leader."""
         self._handed_over = 0
         self._nodes: tuple[RingNode, ...] = ()
+        self._replicas = 0
         self._targets: Targets = {}
         self._last_balanced_state: tuple[int, set[NodeId], set[NodeId], set[NodeId]] | None = None
         """The state of the cluster when ``plan`` last found nothing to move, or None. ``plan``
         returns early while that state is unchanged.
         """
         self.waiting_for = ""
-        """Why leaving or draining members still hold replicas; empty if they are not blocked."""
+        """Why replicas cannot be moved or added; empty if nothing is blocked."""
 
     def tick(self, ticks: int = 1) -> None:
         """Add `ticks` to the count of elapsed timer ticks."""
@@ -94,25 +95,29 @@ class Balancing:
         seen = (catalog.status().applied_index, connected, able, lost)
         if seen == self._last_balanced_state:
             return []
-        nodes = ring_nodes(roster, replicas=bootstrap.replicas, able=able, lost=lost)
-        if nodes != self._nodes or self._targets.keys() != roster.placements.keys() - {
-            CATALOG_GROUP
-        }:
-            self._nodes = nodes
+        replicas = catalog.replicas
+        nodes = ring_nodes(roster, replicas=replicas, able=able, lost=lost)
+        groups = roster.placements.keys() - {CATALOG_GROUP}
+        if (nodes, replicas) != (self._nodes, self._replicas) or self._targets.keys() != groups:
+            self._nodes, self._replicas = nodes, replicas
             self._targets = target_nodes(
-                roster, nodes, partitions=bootstrap.partitions, replicas=bootstrap.replicas
+                roster, nodes, partitions=bootstrap.partitions, replicas=replicas
             )
         names = [
             member.name
             for member in (roster.members[node.identity] for node in nodes)
             if member.leaving_since or member.draining
         ]
-        needed = f"the partitions need {bootstrap.replicas} other nodes"
+        needed = f"the partitions need {replicas} other nodes"
         self.waiting_for = f"{' and '.join(names)} cannot be drained: {needed}" if names else ""
+        unable = [member.name for member in roster.eligible() if member.identity not in able]
+        if unable and not names and any(len(one) < replicas for one in self._targets.values()):
+            self.waiting_for = f"{' and '.join(unable)} must be reachable and have free disk space"
         changes = next_changes(
             roster,
             self._targets,
             nodes,
+            replicas=replicas,
             connected=connected,
             moves_max=self._config.moving_groups_max,
         )

@@ -480,6 +480,10 @@ class MembershipManager:
                 )
         return None
 
+    def is_reachable(self, identity: NodeId) -> bool:
+        """Return whether the node `identity` responds. Call this on the catalog's leader."""
+        return identity in reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
+
     def removal_obstacle(self, identity: NodeId) -> str | None:
         """Return an error message if removing the node `identity` would leave a Raft group without
         a quorum, or None otherwise. Call this on the leader of the catalog (the metadata group).

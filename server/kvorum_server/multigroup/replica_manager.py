@@ -91,8 +91,7 @@ class ReplicaManager:
         self, *, config: Config, engine: Engine, recovered: Recovered, randomness: NodeRandomness
     ) -> None:
         self.config = config
-        self.identity: NodeId = recovered.identity
-        self.boot = recovered.boot
+        self.identity, self.boot = recovered.identity, recovered.boot
         self.bootstrap: Bootstrap | None = None
         self.has_bootstrapped = recovered.bootstrap is not None
         """Whether the cluster's initial settings are durable, so that they may be sent to peers."""
@@ -113,6 +112,7 @@ class ReplicaManager:
             removal_obstacle=lambda identity: self._membership.removal_obstacle(identity),
             auth_obstacle=self._auth_obstacle,
             node_using=lambda serial: self.node_using(serial),
+            is_reachable=lambda identity: self._membership.is_reachable(identity),
         )
         self.replicas = self._replicas.by_group
         self.directory = ClusterView(self.replicas)

@@ -71,6 +71,7 @@ class ReplicaRegistry:
         removal_obstacle: Callable[[NodeId], str | None],
         auth_obstacle: Callable[[], str | None],
         node_using: Callable[[str], str],
+        is_reachable: Callable[[NodeId], bool],
     ) -> None:
         self.by_group: dict[GroupId, Replica] = {}
         self.retired: dict[GroupId, ReplicaId] = dict(recovered.retired)
@@ -86,6 +87,7 @@ class ReplicaRegistry:
         self._removal_obstacle = removal_obstacle
         self._auth_obstacle = auth_obstacle
         self._node_using = node_using
+        self._is_reachable = is_reachable
         self._last_transfer = recovered.boot << 32
         self._unwritten: list[Record] = []
         """Records that are waiting to be appended to the write-ahead log. They are created at
@@ -262,6 +264,7 @@ class ReplicaRegistry:
                 removal_obstacle=self._removal_obstacle,
                 auth_obstacle=self._auth_obstacle,
                 node_using=self._node_using,
+                is_reachable=self._is_reachable,
             )
         partitions = self.bootstrap.partitions
         return KvMachine(

@@ -7,6 +7,7 @@ only this node's view, for example of the leader. The CLI queries every node and
 import resource
 import sys
 import time
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from kvorum_proto.backup_pb2 import BackupHeader
@@ -19,10 +20,12 @@ from kvorum_proto.cluster_pb2 import (
 )
 from kvorum_server.compilation import is_compiled
 from kvorum_server.config import Config
-from kvorum_server.consensus.quorum import election_quorum, write_quorum
+from kvorum_server.consensus.quorum import election_quorum, spare_voters, write_quorum
 from kvorum_server.consensus.ready import Status
+from kvorum_server.multigroup.leadership import reachable
 from kvorum_server.node.machine import open_files
 from kvorum_server.replica.replica import Replica
+from kvorum_server.types import NodeId
 
 if TYPE_CHECKING:
     from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -53,6 +56,7 @@ def node_status(node: "Node", request: StatusRequest | None = None) -> StatusRes
                 if replica.consensus.has_leader_contact
                 else "",
                 node.last_backups.latest(group, manager.directory.catalog, time.time()),
+                manager.peers,
             )
             for group, replica in sorted(manager.replicas.items())
         ],
@@ -200,7 +204,9 @@ def alarms(manager: "ReplicaManager", *, joins: bool) -> list[str]:
     return found
 
 
-def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus:
+def group_status(
+    replica: Replica, leader: str, backup_at: float, peers: Collection[NodeId]
+) -> GroupStatus:
     """Return the status of one replica."""
     status = replica.consensus.status()
     machine = replica.machine.status()
@@ -239,7 +245,16 @@ def group_status(replica: Replica, leader: str, backup_at: float) -> GroupStatus
         oldest_transaction_ms=0 if since is None else max(0, replica.log_time - since),
         log_bytes=status.log_bytes,
         backup_at=backup_at,
+        spare_voters=_spare_voters(replica, status, peers)
+        if status.role.value == "leader"
+        else None,
     )
+
+
+def _spare_voters(leader: Replica, status: Status, peers: Collection[NodeId]) -> int:
+    # A replica with a full disk stores no writes, and one that lost its state cannot lead.
+    healthy = leader.consensus.with_state().intersection(reachable(leader, peers))
+    return max(0, spare_voters(status.configuration, healthy - status.full_replicas))
 
 
 def replica_statuses(status: Status) -> list[ReplicaStatus]:

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from kvorum_proto.agreement import default_replicas, write_quorum_problem
+from kvorum_proto.agreement import VOTERS_MAX, default_replicas, write_quorum_problem
 from kvorum_proto.backup_pb2 import BackupUsers
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember, PeerHello
 from kvorum_server.config import UINT32_MAX, Config, ConfigError
@@ -22,6 +22,10 @@ from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.types import CATALOG_GROUP, Configuration, GroupId, NodeId
 
 CATALOG_VOTERS_MAX = 5
+"""The catalog's voters, unless the partitions have seven replicas (see ``catalog_voters``)."""
+
+REPLICAS_LEVEL = 6
+"""The lowest feature level at which the number of replicas can change."""
 
 CLUSTER_SETTINGS = (
     "lease_keys_max",
@@ -105,6 +109,11 @@ def initial_replicas(config: Config, nodes: int) -> int:
     """Return the replicas per partition of a new cluster with `nodes` nodes."""
     default = default_replicas(nodes=nodes, partitions=config.partitions)
     return min(config.replicas, nodes) or default
+
+
+def catalog_voters(replicas: int, level: int) -> int:
+    """Return how many catalog voters tolerate as many failures as a partition's `replicas`."""
+    return VOTERS_MAX if replicas >= VOTERS_MAX and level >= REPLICAS_LEVEL else CATALOG_VOTERS_MAX
 
 
 def common_level(hellos: Iterable[PeerHello]) -> int:
@@ -222,7 +231,7 @@ def configured_choices(config: Config, *, is_bootstrapper: bool) -> dict[str, st
 def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]:
     """Return the initial membership of every Raft group in a new cluster, by group id.
 
-    Group 0 stores the cluster's metadata. It has a replica on every node, and at most five of these
+    Group 0 stores the cluster's metadata. It has a replica on every node, but not all of these
     replicas vote. Every other group stores one data partition on ``bootstrap.replicas`` nodes, with
     the preferred leader listed first.
 
@@ -236,9 +245,8 @@ def initial_configurations(bootstrap: Bootstrap) -> dict[GroupId, Configuration]
     """
     identities = tuple(member.identity for member in bootstrap.members)
     # The catalog always uses majorities. The configured write quorum applies only to partitions.
-    catalog = Configuration.initial(
-        identities[:CATALOG_VOTERS_MAX], identities[CATALOG_VOTERS_MAX:]
-    )
+    voters = catalog_voters(bootstrap.replicas, bootstrap.level)
+    catalog = Configuration.initial(identities[:voters], identities[voters:])
     if bootstrap.partitions == 1:
         only = Configuration.initial(
             identities[: bootstrap.replicas], write_quorum=bootstrap.write_quorum

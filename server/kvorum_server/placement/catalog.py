@@ -18,6 +18,7 @@ from copy import copy
 
 from google.protobuf.message import DecodeError, Message
 
+from kvorum_proto.agreement import write_quorum_problem
 from kvorum_proto.command_pb2 import (
     AuthState,
     Error,
@@ -41,6 +42,7 @@ from kvorum_proto.peer_pb2 import Bootstrap
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_FIRST_LEVEL
 from kvorum_server.auth.accounts import KEY_ROTATION_LEVEL, REVOCATION_FIRST_LEVEL, AccountTable
 from kvorum_server.config import Config
+from kvorum_server.placement.bootstrap import REPLICAS_LEVEL, catalog_voters
 from kvorum_server.placement.roster import EXPECTED_FIRST_LEVEL, INITIAL_LEVEL, Roster
 from kvorum_server.state_machine import (
     CATALOG_COMMANDS,
@@ -101,13 +103,14 @@ class CatalogMachine:
         removal_obstacle: Callable[[NodeId], str | None] = lambda _: None,
         auth_obstacle: Callable[[], str | None] = lambda: None,
         node_using: Callable[[str], str] = lambda _: "",
+        is_reachable: Callable[[NodeId], bool] = lambda _: True,
     ) -> None:
         """Load the cluster's metadata from storage. If none is stored, create it from `bootstrap`,
         the record of the cluster's initial members and settings.
 
         `space` is the number that prefixes the metadata's keys in the storage engine.
 
-        Two callbacks validate commands before they are appended to the Raft log. `removal_obstacle`
+        The callbacks validate commands before they are appended to the Raft log. `removal_obstacle`
         returns why a node cannot be removed now, or None. `auth_obstacle` returns why
         authentication cannot be enabled now, or None.
 
@@ -119,6 +122,8 @@ class CatalogMachine:
         self._removal_obstacle = removal_obstacle
         self._auth_obstacle = auth_obstacle
         self._node_using = node_using
+        self._is_reachable = is_reachable
+        self._bootstrap = bootstrap
         self._meta_key = MetaRow.key(space)
         self._level_key = self._meta_key + _LEVEL_KEY
         if overlay.get(self._meta_key) is None:
@@ -205,6 +210,8 @@ class CatalogMachine:
             return _invalid("the command lacks the member's node identity, which must not be 0")
         if arm == "remove_member":
             return self._admit_removal(submission.remove_member.name)
+        if arm == "set_replicas":
+            return self._admit_replicas(submission.set_replicas.replicas)
         return self._admit_user_command(submission) if arm in _USER_COMMANDS else None
 
     def _admit_user_command(self, submission: Submission) -> Error | None:
@@ -261,6 +268,29 @@ class CatalogMachine:
         reason = self._removal_obstacle(member.identity)
         return _invalid(f"cannot remove {name}: {reason}") if reason else None
 
+    def _admit_replicas(self, replicas: int) -> Error | None:
+        if self._level < REPLICAS_LEVEL:
+            return _invalid(
+                f"changing the number of replicas requires feature level {REPLICAS_LEVEL}, but "
+                f"this cluster has {self._level}; upgrade all nodes, then run "
+                f"'kvorum cluster level {REPLICAS_LEVEL}'"
+            )
+        quorum, protocol = self._bootstrap.write_quorum, self._bootstrap.protocol
+        if write_quorum_problem(quorum, replicas=replicas, protocol=protocol):
+            return _invalid(
+                f"replicas is {replicas}, but the cluster's write quorum of {quorum} requires "
+                f"{'exactly' if quorum == 1 else 'at least'} {quorum}; only a restore can change "
+                "the write quorum"
+            )
+        # The remaining replicas might otherwise be those on the failed nodes.
+        for member in self.roster.eligible() if replicas < self.replicas else ():
+            if not self._is_reachable(member.identity):
+                return _invalid(
+                    f"cannot lower the number of replicas while {member.name} is unreachable; "
+                    "start it or replace it first"
+                )
+        return None
+
     # --- Apply ---
 
     def apply(self, entry: Entry, submissions: Sequence[Submission] | None = None) -> list[bytes]:
@@ -296,8 +326,6 @@ class CatalogMachine:
         if arm == "hash_state":
             self.hash_due = submission.hash_state.format == HASH_FORMAT
             return None
-        if arm == "raise_level":
-            return self._raise_level(submission.raise_level)
         if arm == "record_backup" and self._level >= BACKUP_TIMES_LEVEL:
             self._record_backup(submission.record_backup)
             return None
@@ -314,6 +342,8 @@ class CatalogMachine:
             self._change(submission, index)
         except CatalogRejection as rejection:
             return _invalid(str(rejection))
+        if self._level >= REPLICAS_LEVEL:
+            self.roster.fill_catalog(index, catalog_voters(self.replicas, self._level))
         self._write(before, dict(self._rows(self.roster)))
         return None
 
@@ -381,7 +411,7 @@ class CatalogMachine:
                 self._overlay.put(self._key(table, name.encode()), row)
 
     def _change(self, submission: Submission, index: int) -> None:
-        """Apply a command that changes the cluster's members or replica assignments. Raise
+        """Apply a command that changes the members, the placements or the feature level. Raise
         CatalogRejection if the change is not allowed in the cluster's current state.
         """
         roster = self.roster
@@ -402,6 +432,10 @@ class CatalogMachine:
                 roster.remove(submission.remove_member.name, index, level=self._level)
             case "drain_member":
                 roster.drain(submission.drain_member)
+            case "set_replicas":
+                roster.set_replicas(submission.set_replicas.replicas, index)
+            case "raise_level":
+                self._raise_level(submission.raise_level)
             case "place_group":
                 roster.place(submission.place_group, index)
             case "report_group":
@@ -438,24 +472,24 @@ class CatalogMachine:
         member.zone = described.zone
         member.weight = described.weight
 
-    def _raise_level(self, command: RaiseLevel) -> Error | None:
+    def _raise_level(self, command: RaiseLevel) -> None:
         """Raise the cluster's feature level (the version of the replicated formats) if every member
-        supports the new level. Otherwise return an error.
+        supports the new level. Otherwise raise CatalogRejection.
 
         A request for the current level or a lower one changes nothing.
         """
         # Never lower the level. The log may already contain entries in the current level's formats,
         # which older releases cannot apply.
         if command.level < self._level:
-            return None
+            return
         for member in self.members():
             if member.supported_level < command.level:
-                return _invalid(
+                raise CatalogRejection(
                     f"{member.name} supports level {member.supported_level} only: upgrade that node"
                 )
         self._level = command.level
         self._overlay.put(self._level_key, _LEVEL.pack(command.level))
-        return None
+        return
 
     # --- Read ---
 
@@ -486,6 +520,7 @@ class CatalogMachine:
             return result
         roster = self.roster
         result.members.level = self._level
+        result.members.replicas = self.replicas
         result.members.members.extend(self.members())
         result.members.expected.extend(expected for _, expected in sorted(roster.expected.items()))
         result.members.placements.extend(p for _, p in sorted(roster.placements.items()))
@@ -508,6 +543,11 @@ class CatalogMachine:
         new log entries.
         """
         return self._level
+
+    @property
+    def replicas(self) -> int:
+        """The target number of voters of each partition."""
+        return self.roster.replicas(self._bootstrap.replicas)
 
     # --- Maintenance ---
 

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from kvorum_proto.command_pb2 import GroupReport, PlaceGroup, Placement, Seat
 from kvorum_server.placement.ring import RingNode, place
 from kvorum_server.placement.roster import Roster
-from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
+from kvorum_server.types import GroupId, NodeId
 
 Targets = Mapping[GroupId, Sequence[NodeId]]
 """The nodes that should hold each group, with the preferred leader first."""
@@ -37,7 +37,7 @@ def ring_nodes(
     `replicas` nodes. In that case, all departing nodes that are voters of a partition stay on the
     ring.
     """
-    holders = {identity for group in _partitions(roster) for identity in _voters(group)}
+    holders = {identity for group in roster.partitions for identity in _voters(group)}
     staying: list[RingNode] = []
     departing: list[RingNode] = []
     for identity, member in sorted(roster.members.items()):
@@ -68,7 +68,7 @@ def target_nodes(
     roster: Roster, nodes: Collection[RingNode], *, partitions: int, replicas: int
 ) -> Targets:
     """Return the nodes that should hold each partition, with as few replica moves as possible."""
-    present = {placement.group: _voters(placement) for placement in _partitions(roster)}
+    present = {placement.group: _voters(placement) for placement in roster.partitions}
     return place(present, nodes, partitions=partitions, replicas=replicas)
 
 
@@ -77,6 +77,7 @@ def next_changes(
     targets: Targets,
     nodes: Collection[RingNode],
     *,
+    replicas: int,
     connected: Collection[NodeId],
     moves_max: int,
 ) -> list[PlaceGroup]:
@@ -92,8 +93,8 @@ def next_changes(
     - Groups with a replica on a node outside `nodes` move first.
     - A move in progress is changed only if one of its destination nodes has become unusable.
     - A group without a reachable majority is skipped, and does not count towards `moves_max`.
-    - A replica is removed only together with a replacement, and stays until the replacement has
-      caught up.
+    - Unless a group has more than `replicas` voters, a voter is removed only together with a
+      replacement, and stays until the replacement has caught up.
 
     The function keeps no state, so planning can continue on another node after a leader change.
     Each command carries the version of the assignment that it changes, so only one of two competing
@@ -109,7 +110,7 @@ def next_changes(
     free: list[PlaceGroup] = []
     urgent: list[PlaceGroup] = []
     useful: list[PlaceGroup] = []
-    for placement in _partitions(roster):
+    for placement in roster.partitions:
         report = roster.reports.get(placement.group)
         if report is None or not _has_quorum(report, connected):
             continue
@@ -121,7 +122,7 @@ def next_changes(
         seats += [Seat(identity=identity) for identity in learners]
         if _members(seats) == _members(placement.seats) or (is_possible and not is_settled):
             continue
-        if len(target) < len(voters):
+        if len(target) < min(len(voters), replicas):
             continue  # no replacement node is available
         newcomers = {seat.identity for seat in seats}.difference(report.voters, report.learners)
         change = PlaceGroup(group=placement.group, version=placement.version, seats=seats)
@@ -130,13 +131,6 @@ def next_changes(
         else:
             (useful if is_possible else urgent).append(change)
     return free + (urgent + useful)[: max(0, moves_max - moving)]
-
-
-def _partitions(roster: Roster) -> list[Placement]:
-    """Return the replica assignment of each data partition, ordered by group id. The metadata group
-    is omitted.
-    """
-    return [place for group, place in sorted(roster.placements.items()) if group != CATALOG_GROUP]
 
 
 def _voters(placement: Placement) -> tuple[NodeId, ...]:

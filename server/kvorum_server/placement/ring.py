@@ -173,7 +173,21 @@ class _Layout:
                 if identity in self._nodes and self._fits(group, self._nodes[identity]):
                     held.append(identity)
                     self._groups[identity].add(group)
+        self._trim()
         self._shares = self._fair_shares()
+
+    def _trim(self) -> None:
+        """Drop surplus replicas: first from nodes that accept none, then from the fullest nodes."""
+
+        def burden(identity: NodeId) -> tuple[bool, float]:
+            node = self._nodes[identity]
+            return not node.accepts, len(self._groups[identity]) / node.weight
+
+        for group, held in self.held.items():
+            while len(held) > self._replicas:
+                dropped = max(reversed(held), key=burden)
+                held.remove(dropped)
+                self._groups[dropped].remove(group)
 
     def _fair_shares(self) -> dict[NodeId, float]:
         """Return the target number of replicas for each node that accepts new replicas.

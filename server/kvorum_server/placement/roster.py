@@ -96,6 +96,26 @@ class Roster:
         """
         return len(self.placements) > 2
 
+    @property
+    def partitions(self) -> list[Placement]:
+        """The placements of all groups except the catalog, ordered by group id."""
+        return [one for group, one in sorted(self.placements.items()) if group != CATALOG_GROUP]
+
+    def replicas(self, initial: int) -> int:
+        """Return the target number of voters per partition. `initial` is the bootstrap's number."""
+        if self.is_spread:
+            return self._requested_replicas() or initial
+        # A single partition gains and loses voters as members join and leave.
+        return sum(seat.voter for placement in self.partitions for seat in placement.seats)
+
+    def _requested_replicas(self) -> int:
+        return max((placement.replicas for placement in self.placements.values()), default=0)
+
+    def eligible(self) -> list[MemberInfo]:
+        """Return the members that may become voters of a partition, in a deterministic order."""
+        found = (one for one in self._staying() if not one.learner and not one.draining)
+        return sorted(found, key=lambda member: (member.ring_number, member.identity))
+
     def named(self, name: str) -> MemberInfo | None:
         """Return the member called `name`, preferring one that is not leaving, or None."""
         found = [member for member in self.members.values() if member.name == name]
@@ -265,7 +285,7 @@ class Roster:
         if not self.is_spread:
             self._check_voters(())
         member.learner = False
-        self._fill_catalog(version)
+        self.fill_catalog(version)
         for placement in self.placements.values():
             if placement.group == CATALOG_GROUP or self.is_spread:
                 continue
@@ -321,18 +341,51 @@ class Roster:
         self._check_capacity_without(member)
         member.draining = True
 
+    def set_replicas(self, replicas: int, version: int) -> None:
+        """Set the target number of voters of every partition."""
+        if not 1 <= replicas <= VOTERS_MAX:
+            raise CatalogRejection(f"replicas is {replicas}; it must be from 1 to {VOTERS_MAX}")
+        eligible = len(self.eligible())
+        if replicas > eligible:
+            raise CatalogRejection(
+                f"{replicas} replicas need {replicas} members that are not learners, draining or "
+                f"leaving, but the cluster has {eligible}; add members first"
+            )
+        for placement in self.partitions:
+            if self.is_spread:
+                placement.replicas = replicas  # the planner chooses the nodes
+            else:
+                self._resize(placement, replicas, version)
+
+    def _resize(self, placement: Placement, replicas: int, version: int) -> None:
+        """Choose the voters of the only partition: existing replicas first, then by zone."""
+        seated = {seat.identity for seat in placement.seats if seat.voter}
+        if len(seated) == replicas:
+            return
+        voting = self.reports.get(placement.group, GroupReport()).voters
+        chosen: list[NodeId] = []
+
+        def penalty(member: MemberInfo) -> tuple[bool, bool, int]:
+            in_zone = sum(self.members[other].zone == member.zone for other in chosen)
+            return member.identity not in seated, member.identity not in voting, in_zone
+
+        for _ in range(replicas):
+            candidates = (member for member in self.eligible() if member.identity not in chosen)
+            chosen.append(min(candidates, key=penalty).identity)
+        for identity in seated.difference(chosen):
+            _unseat(placement, identity, version)
+        placement.seats.extend(
+            Seat(identity=one, voter=True) for one in chosen if one not in seated
+        )
+        placement.version = version
+
     def _check_capacity_without(self, member: MemberInfo) -> None:
         """Raise CatalogRejection if, without `member`, there would be fewer nodes available than a
         partition has replicas.
         """
-        others = sum(
-            not other.learner and not other.draining and other.identity != member.identity
-            for other in self._staying()
-        )
-        needed = max(
-            sum(seat.voter for seat in placement.seats)
-            for placement in self.placements.values()
-            if placement.group != CATALOG_GROUP
+        others = sum(other.identity != member.identity for other in self.eligible())
+        needed = self._requested_replicas() or max(
+            sum(seat.voter for seat in placement.seats) for placement in self.partitions
         )
         if others < needed:
             raise CatalogRejection(
@@ -411,9 +464,12 @@ class Roster:
         self.members = {survivor.identity: survivor}
         self.expected = {}
         seat = Seat(identity=survivor.identity, voter=True)
+        replicas = self._requested_replicas()
         self.placements = {
             group: Placement(group=group, version=version, seats=[seat]) for group in command.groups
         }
+        for placement in self.partitions:
+            placement.replicas = replicas
         self.reports = {}
 
     def _finish_removal(self, member: MemberInfo, version: int) -> None:
@@ -430,7 +486,7 @@ class Roster:
         catalog = self.placements[CATALOG_GROUP]
         if any(seat.identity == member.identity for seat in catalog.seats):
             _unseat(catalog, member.identity, version)
-            self._fill_catalog(version)
+            self.fill_catalog(version)
             member.leaving_since = version
         elif self._is_free_of(CATALOG_GROUP, member):
             del self.members[member.identity]
@@ -445,12 +501,10 @@ class Roster:
             and member.identity not in report.learners
         )
 
-    def _fill_catalog(self, version: int) -> None:
-        """Promote the oldest eligible non-voting replicas of the catalog (the metadata group) until
-        it has five voters.
-        """
+    def fill_catalog(self, version: int, voters: int = CATALOG_VOTERS_MAX) -> None:
+        """Promote the catalog's oldest eligible learners until it has `voters` voters."""
         catalog = self.placements[CATALOG_GROUP]
-        vacancies = CATALOG_VOTERS_MAX - sum(1 for seat in catalog.seats if seat.voter)
+        vacancies = voters - sum(1 for seat in catalog.seats if seat.voter)
         for seat in catalog.seats:
             member = self.members[seat.identity]
             if vacancies > 0 and not seat.voter and not member.learner and not member.leaving_since:

@@ -44,6 +44,10 @@ def describe_imbalance(cluster: Cluster) -> str:
         held = {(m.identity, m.replica in configuration.voters) for m in configuration.members}
         if held != wanted:
             return f"group {group} is held by {sorted(held)}, expected {sorted(wanted)}"
+        if len(configuration.voters) != roster.replicas(cluster.options.replicas):
+            return f"group {group} has the wrong number of voters: {configuration.voters}"
+        if not roster.is_spread:
+            return ""
         leader = cluster.node_of(roster.preferred_leader(group))
         if leader.manager is None or not leader.manager.replicas[group].is_leader:
             return f"group {group} is not led by {leader.name}"
@@ -75,7 +79,7 @@ def _describe_misplacement(
     roster: Roster, cluster: Cluster, eligible: Mapping[NodeId, MemberInfo]
 ) -> str:
     """Describe a placement that violates the zones or weights, if there is one."""
-    replicas, partitions = cluster.options.replicas, cluster.options.partitions
+    replicas, partitions = roster.replicas(cluster.options.replicas), cluster.options.partitions
     present = {
         group: tuple(seat.identity for seat in roster.placements[group].seats if seat.voter)
         for group in cluster.key_groups

@@ -2,7 +2,7 @@
 
 The operator adds machines, promotes learners, removes members (often a leader) and, with several
 partitions, drains members. It also replaces members under a new name, and replaces a machine that
-lost its disk under the same name.
+lost its disk under the same name. In some profiles, it changes the number of replicas.
 
 Each change is a *task*: a catalog command and a completion condition on the member list. Commands
 are idempotent and responses may be lost, so the operator retries at the catalog leader until the
@@ -25,6 +25,7 @@ from kvorum_proto.command_pb2 import (
     PromoteMember,
     RemoveMember,
     ReplaceMember,
+    SetReplicas,
     Submission,
 )
 from kvorum_server.events import Proposed
@@ -154,6 +155,10 @@ class Operator:
             return
         staying = self._staying(roster)
         voters = [info for info in staying if not info.learner and not info.draining]
+        resizes = self._cluster.options.resizes
+        if resizes and self._schedule.chance(resizes):
+            self._set_replicas(self._generator.randint(self._cluster.options.replicas, len(voters)))
+            return
         if self._schedule.chance(self._cluster.options.drains):
             draining = [info for info in staying if info.draining]
             if len(voters) > VOTERS_MIN and not (draining and self._schedule.chance(0.5)):
@@ -251,6 +256,16 @@ class Operator:
         command = DrainMember(name=info.name, undo=undo)
         action = "fill" if undo else "drain"
         self._add_task(Task(f"{action} {info.name}", Submission(drain_member=command), is_done))
+
+    def _set_replicas(self, replicas: int) -> None:
+        """Set the number of replicas. The next task may start before any replica has moved."""
+        self._add_task(
+            Task(
+                f"replicas {replicas}",
+                Submission(set_replicas=SetReplicas(replicas=replicas)),
+                lambda roster: roster.replicas(self._cluster.options.replicas) == replicas,
+            )
+        )
 
     def _replace(self, info: MemberInfo, new_name: str, *, is_required: bool = False) -> None:
         node = self._newcomer(new_name)

@@ -180,6 +180,7 @@ CLUSTER_WIDE = {
     *("close", "endpoints", "status", "cluster_status", "compare_states", "backup", "compact"),
     "reclaim_space",
     *("members", "membership", "add_member", "replace_member", "promote_member", "remove_member"),
+    "set_replicas",
     *("drain_member", "move_member", "raise_level", "transfer_leadership", "partitions"),
     *("accounts", "add_user", "remove_user", "set_password", "add_role", "remove_role"),
     *(

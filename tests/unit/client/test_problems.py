@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from kvorum import ClusterStatus, GroupStatus, NodeStatus, PeerStatus, ReplicaStatus
-from kvorum._cluster.problems import problems_of
+from kvorum import ClusterStatus, GroupStatus, NodeStatus, Partition, PeerStatus, ReplicaStatus
+from kvorum._cluster.problems import fault_tolerance_of, problems_of
 
 NAMES = ("n1", "n2", "n3")
 
@@ -116,3 +116,32 @@ def test_quorum_dependent_on_one_zone_is_reported() -> None:
     members = tuple(replace(one, zone=zones[one.identity]) for one in node(1).members)
     (found,) = messages_of(*(node(identity, members=members) for identity in (1, 2, 3)))
     assert found == "warning: without zone a there is no quorum for the catalog and partition 1"
+
+
+def failures_of(*nodes: NodeStatus) -> int | None:
+    return fault_tolerance_of(ClusterStatus(nodes, ())).failures
+
+
+def with_catalog(status: NodeStatus, **fields: object) -> NodeStatus:
+    return replace(status, groups=(replace(status.groups[0], **fields), status.groups[1]))
+
+
+def test_fault_tolerance_counts_the_responding_voters_of_the_weakest_group() -> None:
+    nodes = [node(1), node(2), node(3)]
+    assert [failures_of(*nodes[:alive]) for alive in (3, 2, 1, 0)] == [1, 0, None, None]
+    assert failures_of(with_catalog(node(1), spare_voters=0), node(2), node(3)) == 0
+    replicas = (*group(0, "leader").replicas[:2], ReplicaStatus(3, 3, "learner"))
+    assert failures_of(*(with_catalog(one, replicas=replicas) for one in nodes)) == 0
+
+
+def test_leader_without_an_election_quorum_is_available_but_critical() -> None:
+    nodes = [with_catalog(node(identity), election_quorum=3) for identity in (1, 2)]
+    assert failures_of(*nodes) == 0
+    assert messages_of(*nodes)[0].startswith("critical: one more failure stops writes")
+
+
+def test_partition_without_a_responding_replica_is_critical() -> None:
+    table = (Partition(1, 0, 1, "", ()), Partition(2, 2, 3, "", ()))
+    nodes = [node(identity, partitions=table) for identity in (1, 2, 3)]
+    assert failures_of(*nodes) is None
+    assert messages_of(*nodes)[0].startswith("critical: no responding node holds partition 2")

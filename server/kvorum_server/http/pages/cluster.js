@@ -40,6 +40,7 @@ function show(cluster) {
   byId("age").textContent = "";
   byId("cluster").className = "";
   showProblems(cluster.problems);
+  byId("tolerance").textContent = `Fault tolerance: ${cluster.fault_tolerance.text}.`;
   showNodes(cluster.nodes);
   showPartitions(cluster.partitions, cluster.nodes.map((node) => node.name));
   update(byId("transactions"), transactionTable(cluster));
@@ -55,6 +56,7 @@ function fail(error) {
   }
   byId("age").textContent = `last updated ${duration((Date.now() - updatedAt) / 1000)} ago`;
   byId("cluster").className = "stale";
+  byId("tolerance").textContent = "Fault tolerance: unknown.";
   showNodes(latest.nodes.map((node) => ({ ...node, state: "unknown", answers: false })));
   const others = latest.nodes.filter((node) => node.answers && node.address !== location.host)
     .flatMap(({ address }) => [" ", element("a", { href: `${location.protocol}//${address}/` }, address)]);

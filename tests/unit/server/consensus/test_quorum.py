@@ -14,6 +14,7 @@ from kvorum_server.consensus.quorum import (
     has_quorum,
     keeps_serving,
     quorum_index,
+    spare_voters,
     write_quorum,
 )
 from kvorum_server.types import Configuration
@@ -157,3 +158,14 @@ def test_only_first_vote_of_replica_counts() -> None:
     assert tally.outcome(configuration) is ElectionOutcome.OPEN
     tally.record(3, True)
     assert tally.outcome(configuration) is ElectionOutcome.WON
+
+
+@pytest.mark.parametrize("writers", [0, 2, 4])
+@pytest.mark.parametrize("outgoing", [(), (1, 2, 3), (4, 5, 6)])
+def test_spare_voters_is_the_most_failures_that_never_stop_the_group(writers, outgoing) -> None:
+    configuration = voters(1, 2, 3, 4, 5, outgoing=outgoing, write_quorum=writers)
+    for alive in (one for size in range(8) for one in combinations(range(1, 8), size)):
+        for failures in range(len(alive) + 1):
+            rests = combinations(alive, len(alive) - failures)
+            survives = all(can_serve(configuration, rest) for rest in rests)
+            assert survives == (failures <= spare_voters(configuration, alive))

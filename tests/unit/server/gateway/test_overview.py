@@ -22,7 +22,8 @@ def test_the_overview_has_nodes_partitions_and_problems() -> None:
     ]
     assert found["nodes"][0]["leads"] == 1
     assert found["nodes"][0]["activity"][0]["per_second"] == 100.0
-    assert found["problems"][0]["text"] == "n3 does not answer: h3:7400 is silent"
+    assert found["problems"][0]["text"].startswith("no responding node holds partition 2")
+    assert found["problems"][1]["text"] == "n3 does not answer: h3:7400 is silent"
     with_leader, lost = found["partitions"]
     assert (
         with_leader["from"],

@@ -45,7 +45,9 @@ class PlannedCluster:
         connected = set(self.roster.members) - self.away
         nodes = ring_nodes(self.roster, replicas=REPLICAS, able=connected, lost=self.lost)
         targets = target_nodes(self.roster, nodes, partitions=self.partitions, replicas=REPLICAS)
-        return next_changes(self.roster, targets, nodes, connected=connected, moves_max=MOVES_MAX)
+        return next_changes(
+            self.roster, targets, nodes, replicas=REPLICAS, connected=connected, moves_max=MOVES_MAX
+        )
 
     def follow(self, group: GroupId) -> bool:
         """Move `group` to its planned nodes, record the move in the roster, and return True.
