@@ -256,7 +256,8 @@ class Config:
     )
     replies_bytes_max: int = _option(
         256 * MIB,
-        "Maximum size of the replies queued for all clients of a node; further requests get BUSY.",
+        "Maximum size of the replies queued on a node's client streams; further requests get BUSY. "
+        "The HTTP APIs and etcd's API together can buffer about as much again.",
         1,
     )
     turn_reply_bytes_max: int = _option(
