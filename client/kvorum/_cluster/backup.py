@@ -45,6 +45,7 @@ from kvorum._kv.key_value import KeyValue
 from kvorum._transactions.global_read_lock import global_read_lock
 from kvorum._types import BackupSummary, Duration
 from kvorum_proto.backup_pb2 import BackupGroup, BackupHeader
+from kvorum_proto.clock import boot_time
 from kvorum_proto.cluster_pb2 import BackupChunk, BackupRequest, BackupStart
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.wire.backup_file import BackupWriter, checksum_of
@@ -210,13 +211,13 @@ class _Backup:
 
         Raises `Unavailable`, or `InvalidRequest` for an unknown source.
         """
-        deadline = time.monotonic() + self._step_seconds
+        deadline = boot_time() + self._step_seconds
         while True:
             endpoints = await self._endpoints(groups)
             missing = [group for group in groups if group not in endpoints]
             if not missing:
                 return endpoints
-            if time.monotonic() >= deadline:
+            if boot_time() >= deadline:
                 raise Unavailable(f"no reachable node leads group {missing[0]}; try again")
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -261,14 +262,14 @@ class _Backup:
 
         The snapshots are closed when the exit stack `stack` closes.
         """
-        deadline = time.monotonic() + self._step_seconds
+        deadline = boot_time() + self._step_seconds
         while True:
             endpoints = await self._find(groups)
             async with contextlib.AsyncExitStack() as attempt:
                 try:
                     opened = await self._open_all(endpoints, attempt)
                 except (Locked, TransactionAborted, Unavailable, WrongGroup) as error:
-                    if time.monotonic() >= deadline:
+                    if boot_time() >= deadline:
                         if isinstance(error, WrongGroup):
                             raise Unavailable(
                                 "the backup timed out because partitions kept moving between nodes "

@@ -5,7 +5,6 @@ committed the change, and every node enforces it within two seconds. Calls can b
 removing something that no longer exists is rejected.
 """
 
-import asyncio
 from collections.abc import Sequence
 
 from kvorum._cluster.members import _change
@@ -25,6 +24,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.net.certificate_names import parse_serial
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
+from kvorum_proto.threads import in_thread
 
 
 class UserMethods(KeyValue):
@@ -447,4 +447,4 @@ async def _hashed(password: str) -> PasswordHash:
         raise InvalidRequest("the password is empty")
     if len(as_text(password, "the password").encode()) > PASSWORD_BYTES_MAX:
         raise InvalidRequest(f"the password is too long; the limit is {PASSWORD_BYTES_MAX} bytes")
-    return await asyncio.to_thread(hash_password, password)
+    return await in_thread(lambda: hash_password(password))

@@ -43,6 +43,8 @@ class Connections:
         """Called when the client moves to another event loop."""
         self.background_calls: set[asyncio.Future[Any]] = set()
         """The requests in flight whose results no task awaits. `close` waits briefly for them."""
+        self.is_inherited = False
+        """Whether this process is a forked child of the process that created the client."""
         self._unusable_reason = ""
         self._lookups: Lookups | None = None
         self._pump: Pump[ServerFrame] | None = None
@@ -147,7 +149,7 @@ class Connections:
         may then stay open until the cluster expires them.
         """
         try:
-            if self.background_calls:
+            if self.background_calls and not self.is_inherited:
                 await asyncio.wait(self.background_calls, timeout=CLOSING_SECONDS)
         finally:
             await self._end()
@@ -204,8 +206,14 @@ class Connections:
             "this client was created before a fork, in another process; create a new one in the "
             "child"
         )
+        self.is_inherited = True
         self._inherited = (self._pump, self._watch_pump, self._lookups)
         self._pump = self._watch_pump = self._lookups = None
+
+    def check_process(self) -> None:
+        """Raise `ClientClosed` if the client was inherited through a fork."""
+        if self.is_inherited:
+            raise ClientClosed(self._unusable_reason)
 
     @property
     def unusable(self) -> ClientClosed | None:

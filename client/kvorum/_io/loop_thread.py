@@ -30,6 +30,7 @@ from typing import Any, Generic, TypeVar
 from kvorum._errors import ClientClosed
 from kvorum._io.caller import ignore_error
 from kvorum._io.connections import Connections
+from kvorum_proto.clock import boot_time
 
 T = TypeVar("T")
 
@@ -222,6 +223,17 @@ def in_caller(function: Callable[..., Any]) -> Callable[..., Awaitable[Any]]:
     return call
 
 
+class _EventLoop(asyncio.SelectorEventLoop):  # the default Windows loop lacks `add_reader`
+    """An event loop whose timers also run while a test has frozen `time.monotonic`."""
+
+    def time(self) -> float:
+        return boot_time()
+
+    async def shutdown_default_executor(self, *timeout: Any, **options: Any) -> None:
+        with suppress(RuntimeError):  # Python 3.12 starts no threads during shutdown
+            await super().shutdown_default_executor(*timeout, **options)
+
+
 class LoopThread:
     """A background thread with the event loop that runs a blocking client's coroutines.
 
@@ -260,10 +272,8 @@ class LoopThread:
                 call.cancel()
             await asyncio.gather(*self.calls, return_exceptions=True)
 
-        # The default Windows loop does not support `add_reader`.
-        factory = asyncio.SelectorEventLoop if sys.platform == "win32" else None
         try:
-            with asyncio.Runner(loop_factory=factory) as runner:
+            with asyncio.Runner(loop_factory=_EventLoop) as runner:
                 runner.run(main())
         finally:
             self._has_ended = True

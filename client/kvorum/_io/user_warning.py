@@ -5,6 +5,8 @@ This works for both the asyncio client and the blocking client.
 
 import sys
 import warnings
+from collections.abc import Callable
+from functools import partial
 from types import FrameType
 
 from kvorum._io.loop_thread import waiting_thread
@@ -13,6 +15,11 @@ from kvorum._types import Bytes
 
 def warn_application(message: str) -> None:
     """Issue a `UserWarning` that shows the source line at which the application called the SDK."""
+    prepare_warning(message)()
+
+
+def prepare_warning(message: str) -> Callable[[], None]:
+    """Return a function that issues a `UserWarning` for the application's current source line."""
     # The `stacklevel` argument of `warnings.warn` cannot find that line, because a method of the
     # blocking client runs in another thread.
     frame = sys._getframe()
@@ -23,7 +30,8 @@ def warn_application(message: str) -> None:
         frame = frame.f_back
     while frame.f_back is not None and _is_in_sdk(frame):
         frame = frame.f_back
-    warnings.warn_explicit(
+    return partial(
+        warnings.warn_explicit,
         message,
         UserWarning,
         frame.f_code.co_filename,

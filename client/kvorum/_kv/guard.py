@@ -12,7 +12,9 @@ by checking a fencing token.
 """
 
 import asyncio
+import os
 from collections.abc import Callable
+from typing import Literal
 
 from kvorum._errors import InvalidRequest, KvorumError
 from kvorum._io.loop_thread import is_for_thread
@@ -28,11 +30,17 @@ class Loss(asyncio.Event):
 
     def __init__(self) -> None:
         super().__init__()
+        self._process = os.getpid()
         self.reason: Callable[[], str | None] = lambda: None
         """A thread-safe function that returns why the lease is lost, or None while it is held."""
 
     def is_set(self) -> bool:
         return super().is_set() or self.reason() is not None
+
+    async def wait(self) -> Literal[True]:
+        if os.getpid() != self._process and self.is_set():
+            return True  # a forked child has no timer that sets the event
+        return await super().wait()
 
 
 class LossGuard:

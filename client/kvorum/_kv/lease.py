@@ -16,7 +16,7 @@ from kvorum._blocking import BlockingContext, BlockingEvent, asynchronous, attri
 from kvorum._core.results import LEASE_GRANT, LEASE_KEEP_ALIVE
 from kvorum._errors import InvalidRequest, LeaseExists, LeaseLost
 from kvorum._kv.guard import LossGuard
-from kvorum._kv.lease_keeper import LeaseKeeper, wait_for_key_deletion
+from kvorum._kv.lease_keeper import INHERITED, LeaseKeeper, wait_for_key_deletion
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.renewal import KeptAliveLease
 from kvorum._operations import Put, Txn, as_ttl_ms
@@ -194,6 +194,9 @@ class Lease:
         """Return an error message if this lease has expired in any partition, otherwise None. Here,
         expired means that a whole TTL has passed on the local clock without a renewal.
         """
+        # With several partitions, an open lease has no parts until its first key is written.
+        if self._is_open and self._leases.caller.connections.is_inherited:
+            return INHERITED
         overdue = map(self._leases.overdue, tuple(self._parts.values()))
         return next(filter(None, overdue), None)
 

@@ -19,6 +19,7 @@ POLL_SECONDS = 0.1
 keeper polls its own clock to detect leases that expired during a suspend.
 """
 DELETION_POLL_SECONDS = 0.05
+INHERITED = "it was acquired before a fork, and belongs to the parent process"
 LEASES_PER_COMMAND = 1000
 LEASE_BITS = 63
 """The number of random bits drawn for a lease id, which is a positive int64. Collisions are
@@ -107,14 +108,14 @@ class LeaseKeeper:
 
     def remaining(self, kept_lease: KeptAliveLease) -> float:
         """Return the seconds for which the lease is guaranteed to live without renewal."""
-        if not kept_lease.is_kept:
+        if not kept_lease.is_kept or self.caller.connections.is_inherited:
             return 0.0
         return max(0.0, kept_lease.expires_at - self.now())
 
     def overdue(self, kept_lease: KeptAliveLease) -> str | None:
-        """Return an error message if the lease's TTL has passed on the local clock without a
-        renewal. Otherwise return None.
-        """
+        """Return the reason why this process can no longer rely on the lease, or None."""
+        if kept_lease.is_kept and self.caller.connections.is_inherited:
+            return INHERITED
         return kept_lease.overdue(self.now())
 
     def drop(

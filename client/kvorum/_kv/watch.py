@@ -126,10 +126,14 @@ class Watch:
             await watch.close()
         """
         self._is_closed = True
+        if self._connections.is_inherited:
+            return  # the stream belongs to the parent process
         if self._reader is not None and self._pump is not None:
             _end(self._connections.watches, self._reader, self._pump)
 
     def __del__(self) -> None:
+        if self._connections.is_inherited:
+            return
         if self._reader is not None and self._pump is not None and not self._is_closed:
             with contextlib.suppress(RuntimeError):  # the loop is closed, which ended the watch
                 self._pump.loop.call_soon_threadsafe(
@@ -140,6 +144,7 @@ class Watch:
         """Start this watch if it has not started yet. Return `(reader, pump)`: `reader` buffers the
         watch's events, and `pump` sends and receives its messages.
         """
+        self._connections.check_process()
         if self._reader is None:
             if self._start_task is None or self._start_task.cancelled():
                 self._start_task = asyncio.ensure_future(self._find_start_revisions())
@@ -263,6 +268,7 @@ class Watch:
         After a None result, the caller awaits the `_take` method, which refills the buffer with
         events received from the server.
         """
+        self._connections.check_process()
         return None if self._reader is None else self._reader.read()
 
     async def _take(self, count: int) -> bool:

@@ -189,6 +189,7 @@ class Lock:
         Return whether the lock was re-entered. Raise `LockLost` if the task or thread has lost the
         lock but not released it yet. A new acquisition would then wait forever for that release.
         """
+        self._client.caller.connections.check_process()
         hold = self._client.holds.get((self._queue.prefix, current_owner()))
         if hold is None or not (self._reentrant or hold in self._entered):
             return False

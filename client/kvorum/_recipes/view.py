@@ -50,7 +50,8 @@ class View(Mapping[bytes, Item]):
     client receives it. The items of a very large txn may appear one by one.
 
     If the user loses read permission or is deleted, the updates stop permanently. Every access to
-    the items then raises `PermissionDenied` or `Unauthenticated` until the view is left.
+    the items then raises `PermissionDenied` or `Unauthenticated` until the view is left. In a
+    forked child, which receives no updates, every access raises `ClientClosed`.
     """
 
     def __init__(
@@ -86,6 +87,8 @@ class View(Mapping[bytes, Item]):
     ) -> None:
         follower = self._follower
         assert follower is not None, "the view was entered"
+        if self._caller.connections.is_inherited:
+            return  # the task and the watch belong to the parent process
         self._is_closed = True
         self._notify()
         follower.cancel()
@@ -140,14 +143,11 @@ class View(Mapping[bytes, Item]):
     # --- Reading ---
 
     def _readable_items(self) -> dict[bytes, Item]:
-        """Return the local copy of the watched keys.
-
-        Raise `PermissionDenied` or `Unauthenticated` if that error has stopped the watch, unless
-        this object is closed.
-        """
-        error = self._error
-        if isinstance(error, PermissionDenied | Unauthenticated) and not self._is_closed:
-            raise error.with_traceback(None)  # the traceback would grow with every access
+        """Return the items. Raise if the view is open, but was inherited or has lost access."""
+        if not self._is_closed:
+            self._caller.connections.check_process()
+            if isinstance(error := self._error, PermissionDenied | Unauthenticated):
+                raise error.with_traceback(None)  # the traceback would grow with every access
         return self._items
 
     def __getitem__(self, key: Bytes) -> Item:
@@ -224,6 +224,7 @@ class View(Mapping[bytes, Item]):
             ) from None
 
     async def _reach(self, revision: int | None, seconds: float) -> None:
+        self._caller.connections.check_process()
         groups = tuple(self._watch.places)
         if revision is None:
             wanted = await self._watch._revisions(seconds)
@@ -268,6 +269,7 @@ class View(Mapping[bytes, Item]):
         """
         seen = -1
         while not self._is_closed:
+            self._caller.connections.check_process()
             if self._error is not None:
                 raise self._error
             if seen != self._changes:

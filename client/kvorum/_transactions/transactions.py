@@ -15,6 +15,7 @@ Other clients can make a commit fail in two ways:
 import asyncio
 import functools
 import math
+import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import closing
 from types import TracebackType
@@ -34,6 +35,7 @@ from kvorum._errors import (
 )
 from kvorum._io.caller import Caller
 from kvorum._io.tracing import traced
+from kvorum._io.user_warning import prepare_warning
 from kvorum._kv.key_value import KeyValue
 from kvorum._operations import (
     REQUEST_BYTES_MAX,
@@ -102,7 +104,8 @@ class Transaction:
 
     Created by `AsyncClient.transaction` and `AsyncClient.run_transaction`; do not construct it
     directly. Writes are buffered and committed when the `async with` block ends. After that, its
-    methods raise `InvalidRequest`.
+    methods raise `InvalidRequest`. A transaction that has writes but is never entered causes a
+    warning when it is garbage collected.
     """
 
     def __init__(
@@ -128,6 +131,8 @@ class Transaction:
         """
         self._is_repeated = is_repeated
         """Whether the caller reruns the transaction after a conflict."""
+        self._is_entered = False
+        self._warning: weakref.finalize[[], Transaction] | None = None
         self._is_over = False
         self._identity: TransactionId | None = None
 
@@ -343,6 +348,12 @@ class Transaction:
     def _write(self, key: bytes, write: Write) -> None:
         self._check_open()
         self._parts.write(key, write)
+        if not self._is_entered and self._warning is None:
+            message = (
+                f"the transaction that writes {key[:60]!r} was never committed, so its writes were "
+                "discarded; use it in a 'with' or 'async with' block, which commits when it ends"
+            )
+            self._warning = weakref.finalize(self, prepare_warning(message))
 
     def _check_open(self) -> None:
         if self._is_over:
@@ -352,6 +363,9 @@ class Transaction:
 
     async def __aenter__(self) -> Self:
         self._check_open()
+        self._is_entered = True
+        if self._warning is not None:
+            self._warning.detach()
         return self
 
     async def __aexit__(

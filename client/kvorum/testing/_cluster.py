@@ -3,7 +3,6 @@
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,6 +15,7 @@ from kvorum.testing._clients import IsolatedAsyncClient, IsolatedClient, probe_c
 from kvorum.testing._node import POLL_SECONDS, WAIT_SECONDS, ClusterError, Node
 from kvorum.testing._ports import HOST, reserve_ports
 from kvorum.testing._watchdog import watchdog
+from kvorum_proto.clock import boot_time
 from kvorum_proto.server_extra import installation_problem
 
 
@@ -126,9 +126,9 @@ class Cluster:
         Raises:
             ClusterError: The partition has no leader after `timeout` seconds.
         """
-        deadline = time.monotonic() + timeout
+        deadline = boot_time() + timeout
         while (leader := self._find_leader(group)) is None:
-            if time.monotonic() > deadline:
+            if boot_time() > deadline:
                 raise self._error(
                     f"partition {group} has no leader after {timeout:g} seconds; check that it "
                     "exists, and start or resume a majority of its nodes"

@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 from kvorum._errors import KvorumError
 from kvorum._types import NodeStatus
 from kvorum.testing._clients import probe_client
+from kvorum_proto.clock import boot_time
 
 WAIT_SECONDS = 60.0
 """The timeout for a test node to start or stop, and for a test cluster to elect its leaders. It is
@@ -171,7 +171,7 @@ class Node:
 
     def _wait_until_responsive(self) -> None:
         assert self._process is not None
-        deadline = time.monotonic() + WAIT_SECONDS
+        deadline = boot_time() + WAIT_SECONDS
         while self._status() is None:
             with suppress(subprocess.TimeoutExpired):
                 code = self._process.wait(POLL_SECONDS)
@@ -179,7 +179,7 @@ class Node:
                     f"node {self.name} exited with code {code} during startup; "
                     "see its log below for the cause"
                 )
-            if time.monotonic() > deadline:
+            if boot_time() > deadline:
                 raise self._error(
                     f"node {self.name} did not respond in {WAIT_SECONDS:g} seconds; "
                     "check its log and the machine's load"

@@ -19,6 +19,7 @@ from dns.resolver import NXDOMAIN, NoAnswer, NoNameservers, NoResolverConfigurat
 from dns.resolver import Answer as Found
 
 from kvorum_proto.net.endpoints import Answer, DnsName, Record, split_address
+from kvorum_proto.threads import getaddrinfo
 
 LOOKUP_SECONDS_MAX = 2.0
 TRY_SECONDS = 0.5
@@ -134,8 +135,7 @@ async def _try(resolver: Resolver, name: str | Name, kind: RdataType) -> Found |
 
 async def _getaddrinfo(host: str) -> tuple[str, ...]:
     """Return the IP addresses of `host` from ``getaddrinfo``. Raise OSError if the lookup fails."""
-    loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
+    found = await getaddrinfo(host, None, socket.SOCK_DGRAM)
     return tuple(dict.fromkeys(str(address[0]) for *_, address in found))
 
 

@@ -31,6 +31,7 @@ from aiohappyeyeballs import start_connection
 from kvorum_proto.net.certificate_names import Names, names_in
 from kvorum_proto.net.endpoints import is_literal
 from kvorum_proto.net.tls import ANY_NODE, TLS_NOT_SUPPORTED, TLS_REQUIRED, Tls, reason_of
+from kvorum_proto.threads import getaddrinfo
 
 MESSAGE_BYTES_MAX = 8 << 20
 """The maximum size of a frame to or from a client."""
@@ -507,7 +508,7 @@ async def _reach(
     loop = asyncio.get_running_loop()
     if is_literal(host):
         return await loop.create_connection(make, host, port, **security)
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    found = await getaddrinfo(host, port, socket.SOCK_STREAM)
     connection = await start_connection(found, happy_eyeballs_delay=NEXT_ADDRESS_SECONDS)
     return await loop.create_connection(make, sock=connection, **security)
 

@@ -1,0 +1,49 @@
+"""Run blocking calls outside the event loop, also after the main thread has returned.
+
+Python shuts down all thread pools at that point, including asyncio's, although other threads and
+``atexit`` handlers may still use a client.
+"""
+
+import asyncio
+import socket
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+async def in_thread(call: Callable[[], T]) -> T:
+    """Return the result of `call`, like ``asyncio.to_thread``."""
+    try:
+        result = asyncio.get_running_loop().run_in_executor(None, call)
+    except RuntimeError:  # the thread pool is shut down
+        return await _in_new_thread(call)
+    return await result
+
+
+async def _in_new_thread(call: Callable[[], T]) -> T:
+    """Return the result of `call`, which runs in a daemon thread if one can be started."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(call())
+        except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+            result.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name="kvorum blocking call", daemon=True).start()
+    except RuntimeError:  # Python 3.12 starts no threads during shutdown
+        run()
+    return await asyncio.wrap_future(result)
+
+
+async def getaddrinfo(host: str, port: int | None, kind: socket.SocketKind) -> Sequence[Any]:
+    """Return the result of ``socket.getaddrinfo``."""
+    try:
+        return await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
+    except RuntimeError:  # the thread pool is shut down
+        return await _in_new_thread(lambda: socket.getaddrinfo(host, port, type=kind))
