@@ -6,22 +6,27 @@ etcd accepts the value, but libnghttp2 resets the stream and ``ngh2`` cannot tur
 The value is therefore overwritten before libnghttp2 reads it.
 """
 
-import re
 from typing import Final
 
-from kvorum_server.transport.http2.engine import HEADER_BYTES_MAX
+from kvorum_server.transport.http2.engine import FRAME_BYTES_MAX
 
 PREFACE_BYTES: Final = 24
 FRAME_HEADER_BYTES: Final = 9
 HEADERS_FRAME: Final = 0x1
+PADDED_FLAG: Final = 0x08
+PRIORITY_FLAG: Final = 0x20
+PRIORITY_BYTES: Final = 5
 HUFFMAN_FLAG: Final = 0x80
 
-INVALID_AUTHORITY: Final = re.compile(
-    rb"\x41"  # a literal field that is named by entry 1 of HPACK's static table
-    rb"([^\x7f\xff]|[\x7f\xff][\x80-\xff]?[\x00-\x7f])"  # the length of the value
-    rb"(?=#initially=|\xff\xa3\x54\x64\x98\x74\x51\xea"  # its start, plain or Huffman-coded
-    rb"|http://|\x9d\x29\xae\xe3\x0c"
-    rb"|https://|\x9d\x29\xad\x17\x18)"
+AUTHORITY_FIELD: Final = 0x41
+"""The first byte of a literal field that is named by entry 1 of HPACK's static table."""
+LEADING_FIELDS: Final = 6
+"""A header block starts with up to two table size updates and four pseudo-headers."""
+PLAIN_PREFIXES: Final = (b"#initially=", b"http://", b"https://")
+HUFFMAN_PREFIXES: Final = (
+    b"\xff\xa3\x54\x64\x98\x74\x51\xea",
+    b"\x9d\x29\xae\xe3\x0c",
+    b"\x9d\x29\xad\x17\x18",
 )
 
 
@@ -48,10 +53,10 @@ class AuthorityRepair:
         while self.is_needed and start + FRAME_HEADER_BYTES <= len(buffer):
             length = int.from_bytes(buffer[start : start + 3])
             end = start + FRAME_HEADER_BYTES + length
-            if buffer[start + 3] == HEADERS_FRAME and length <= HEADER_BYTES_MAX:
+            if buffer[start + 3] == HEADERS_FRAME and length <= FRAME_BYTES_MAX:
                 if end > len(buffer):
                     break
-                was_invalid = _repair(buffer, start + FRAME_HEADER_BYTES, end)
+                was_invalid = _repair(buffer, start, end)
                 self.is_needed = was_invalid or not self._is_first_request
                 self._is_first_request = False
             start = end
@@ -62,19 +67,56 @@ class AuthorityRepair:
 
 
 def _repair(buffer: bytearray, start: int, end: int) -> bool:
-    """Overwrite an invalid HTTP/2 ``:authority`` value in ``buffer[start:end]`` with a valid
-    placeholder. Return whether such a value was found.
+    """Overwrite an invalid ``:authority`` in the HEADERS frame ``buffer[start:end]``. Return
+    whether there was one.
     """
-    found = INVALID_AUTHORITY.search(buffer, start, end)
-    if found is None:
+    flags = buffer[start + 4]
+    start += FRAME_HEADER_BYTES + bool(flags & PADDED_FLAG)
+    start += PRIORITY_BYTES if flags & PRIORITY_FLAG else 0
+    block = buffer[start:end]
+    try:
+        length_at = _find_authority(block)
+        length, value_at = _read_integer(block, length_at, 7)
+    except LookupError:  # libnghttp2 rejects a malformed block
         return False
-    first, *continuation = found[1]
-    length = first & ~HUFFMAN_FLAG
-    length += sum((byte & 0x7F) << 7 * index for index, byte in enumerate(continuation))
-    if found.end() + length > end:
+    value = block[value_at : value_at + length]
+    prefixes = HUFFMAN_PREFIXES if block[length_at] & HUFFMAN_FLAG else PLAIN_PREFIXES
+    if len(value) < length or not value.startswith(prefixes):
         return False
     # The plain replacement is no longer than the decoded original. The server's HPACK table
     # therefore keeps every entry that the client's table has, and later references stay valid.
-    buffer[found.start(1)] = first & ~HUFFMAN_FLAG
-    buffer[found.end() : found.end() + length] = b"x" * length
+    buffer[start + length_at] &= ~HUFFMAN_FLAG
+    buffer[start + value_at : start + value_at + length] = b"x" * length
     return True
+
+
+def _find_authority(block: bytearray) -> int:
+    """Return the offset of the ``:authority`` string in an HPACK block, or raise LookupError."""
+    offset = 0
+    for _ in range(LEADING_FIELDS):
+        first = block[offset]
+        if first == AUTHORITY_FIELD:
+            return offset + 1
+        if first & 0x80:  # an indexed field
+            _, offset = _read_integer(block, offset, 7)
+        elif first & 0xE0 == 0x20:  # a table size update
+            _, offset = _read_integer(block, offset, 5)
+        else:
+            name_index, offset = _read_integer(block, offset, 6 if first & 0x40 else 4)
+            for _ in range(1 if name_index else 2):
+                length, offset = _read_integer(block, offset, 7)
+                offset += length
+    raise LookupError("the block has no literal :authority")
+
+
+def _read_integer(block: bytearray, offset: int, prefix_bits: int) -> tuple[int, int]:
+    """Return the HPACK integer at `offset` and the offset after it, or raise LookupError."""
+    mask = (1 << prefix_bits) - 1
+    value = block[offset] & mask
+    if value < mask:
+        return value, offset + 1
+    for index, byte in enumerate(block[offset + 1 : offset + 6]):
+        value += (byte & 0x7F) << 7 * index
+        if not byte & 0x80:
+            return value, offset + index + 2
+    raise LookupError("the integer is incomplete")

@@ -1,7 +1,7 @@
 """The invalid ``:authority`` headers of etcd's Go clients 3.4 and 3.5.0."""
 
 import pytest
-from hpack import Encoder
+from hpack import Decoder, Encoder
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -84,4 +84,27 @@ def test_filter_is_not_needed_after_a_valid_first_request() -> None:
 def test_value_that_exceeds_its_frame_is_not_overwritten() -> None:
     truncated = frame(HEADERS, END_HEADERS, 1, b"\x41\x30#initially=[")
     data = PREFACE + truncated + frame(DATA, 0, 1, bytes(100))
+    assert AuthorityRepair().filter(data) == data
+
+
+@pytest.mark.parametrize("host", ["node", "http://node"])
+@pytest.mark.parametrize("name", [":path", "if-match"])
+def test_other_header_that_resembles_the_authority_is_unchanged(name: str, host: str) -> None:
+    fields = request_headers("/", [(name, "/v1/kv/A/https://" + "k" * 200), (":authority", host)])
+    data = PREFACE + frame(HEADERS, END_HEADERS, 1, Encoder().encode(fields, huffman=False))
+    received = Decoder().decode(AuthorityRepair().filter(data)[len(PREFACE) + 9 :])
+    assert dict(received) == dict(fields) | ({} if host == "node" else {":authority": "x" * 11})
+
+
+def test_authority_after_padding_priority_and_table_size_is_repaired(link: Link) -> None:
+    response, block = link.add_response(), b"\x3f\xe1\x1f" + header_block("http://node")
+    link.output += frame(HEADERS, END_HEADERS | 0x28, 1, b"\2\0\0\0\0\x41" + block + b"\0\0")
+    link.send(response, message(b"text"), end=True)
+    link.exchange()
+    assert response.messages == [b"text"]
+
+
+@given(st.integers(0, 255), st.binary(max_size=20))
+def test_malformed_header_block_is_unchanged(flags: int, block: bytes) -> None:
+    data = PREFACE + frame(HEADERS, flags, 1, block)
     assert AuthorityRepair().filter(data) == data
