@@ -23,6 +23,7 @@ from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password, verify_pas
 from kvorum_proto.shorten import shorten
 from kvorum_proto.user_claim import claimed_user
 from kvorum_proto.wire.stream import WRONG_PASSWORD
+from kvorum_server.auth.accounts import NAME_BYTES_MAX
 from kvorum_server.auth.attempts import Attempts, source_of
 from kvorum_server.auth.tokens import RESCUE, Identity
 from kvorum_server.multigroup.access import RESCUE_ROLE, Access
@@ -223,6 +224,8 @@ class Logins:
         # An address must wait after too many wrong passwords. Enforce that before using the cache
         # of checked passwords, or a client could keep guessing against the cache while it waits.
         self._check_delay(host)
+        # The cache and the pending checks keep these strings. Truncated, they are still invalid.
+        name, password = name[: NAME_BYTES_MAX + 1], password[: PASSWORD_BYTES_MAX + 1]
         user, source = self._access.user(name), source_of(host)
         digest = hmac.digest(self._secret, password.encode("utf-8", "surrogateescape"), "sha256")
         attempt = name, b"" if user is None else user.password.hash, digest

@@ -59,10 +59,8 @@ SILENCE_TICKS_MAX: Final = 120
 INCOMPLETE_SECONDS_MAX: Final = 20.0
 """How long a client may pause in the middle of a request."""
 
-SLICE_BYTES: Final = 32 << 10
-"""The maximum number of received bytes to parse in one step. Compressed headers can expand a few
-hundred times, so small steps limit the memory that parsed headers use.
-"""
+SLICE_BYTES: Final = 8 << 10
+"""The bytes parsed in one step. Small steps bound memory, because headers can expand 4,000-fold."""
 WRITE_BYTES_MAX: Final = 128 << 10
 SHUTDOWN_PING: Final = b"shutdown"
 

@@ -38,7 +38,8 @@ REFUSED_STREAM: Final = 0x7
 ENHANCE_YOUR_CALM: Final = 0xB
 """gRPC clients report a stream that is reset with this code as RESOURCE_EXHAUSTED."""
 
-HEADER_BYTES_MAX: Final = 16 << 10
+HEADER_BYTES_MAX: Final = 64 << 10
+"""Enough for a URL with two percent-encoded keys of 8 KiB. libnghttp2 decodes no longer field."""
 STREAM_WINDOW_BYTES: Final = 4 << 20
 CONNECTION_WINDOW_BYTES: Final = 16 << 20
 FRAME_BYTES_MAX: Final = 64 << 10
@@ -55,7 +56,8 @@ def start_engine(streams_max: int) -> Engine:
         Role.SERVER,
         Configuration(
             auto_window_update=False,
-            max_inbound_header_list_size=HEADER_BYTES_MAX,
+            # The engine closes the connection at its limit, so the server enforces a lower one.
+            max_inbound_header_list_size=2 * HEADER_BYTES_MAX,
             stream_reset_rate_limit=cancellations,
             glitch_rate_limit=cancellations,
         ),

@@ -9,7 +9,8 @@ from kvorum_proto.shorten import shorten
 from kvorum_server.transport.call_guard import Authorize, NoLogin, requirement_of, status_of
 from kvorum_server.transport.connection import Connection
 from kvorum_server.transport.http2.call import PLAIN, UNARY, Call, CallHandler
-from kvorum_server.transport.http2.messages import parse_timeout
+from kvorum_server.transport.http2.engine import HEADER_BYTES_MAX
+from kvorum_server.transport.http2.messages import BadRequest, parse_timeout
 from kvorum_server.transport.remote_caller import RemoteCaller, token_in
 from kvorum_server.transport.status import ERROR_KEY, Status
 
@@ -23,6 +24,8 @@ authorization, because the permission table in ``call_guard`` lists the names wi
 CONTENT_TYPES: Final = (b"application/grpc", b"application/grpc+proto")
 
 AUTHORIZATIONS_MAX: Final = 256
+CREDENTIALS_BYTES_MAX: Final = 1024
+"""Longer credentials are truncated before they are cached. No valid token is that long."""
 CALL_OVERHEAD_BYTES: Final = 16 << 10
 """A fixed estimate of the memory, in bytes, that a non-gRPC request or a call of a public gRPC
 method (one that never needs a login) uses. It counts against the node's memory limit for requests,
@@ -122,6 +125,12 @@ class Router:
         """Authorize a new call and attach the handler for its path, or reject the call."""
         headers = dict(fields)
         path, content_type = headers.get(b":path", b""), headers.get(b"content-type", b"")
+        size = 0
+        for name, value in fields:
+            size += len(name) + len(value)
+        if size > HEADER_BYTES_MAX:
+            _reject_headers(call, size, _is_grpc(content_type))
+            return
         if not _is_grpc(content_type):
             self._route_plain(call, path, fields)
             return
@@ -129,7 +138,8 @@ class Router:
             call.finish_with([(b":status", b"405"), (b"allow", b"POST")])
             return
         # etcd's clients send their token without a scheme, under either name.
-        key = (path, headers.get(b"authorization") or headers.get(b"token", b""))
+        credentials = headers.get(b"authorization") or headers.get(b"token", b"")
+        key = (path, credentials[:CREDENTIALS_BYTES_MAX])
         authorization = self._authorizations.get(key) or self._admit(call, key)
         if authorization is None:
             return
@@ -178,6 +188,16 @@ class Router:
                 self._authorizations.clear()
             self._authorizations[key] = authorization
         return authorization
+
+
+def _reject_headers(call: Call, size: int, is_grpc: bool) -> None:
+    reason = f"the URL and headers have {size} bytes; send at most {HEADER_BYTES_MAX}"
+    if is_grpc:
+        call.fail(BadRequest(Status.RESOURCE_EXHAUSTED, reason, "LIMIT_EXCEEDED"))
+    else:
+        call.send_headers([(b":status", b"431"), (b"content-type", b"text/plain")])
+        call.send_body(f"{reason}\n".encode())
+        call.finish_with([])
 
 
 def _is_grpc(content_type: bytes) -> bool:
