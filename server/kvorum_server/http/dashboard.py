@@ -5,6 +5,7 @@ It shows what the viewer is permitted to see. With auth enabled, the viewer logs
 stores the token.
 """
 
+import json
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
@@ -31,6 +32,7 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
@@ -47,6 +49,7 @@ FILES = {
     **{f"/{name}.js": (f"{name}.js", "text/javascript") for name in SCRIPTS.split()},
 }
 KEYS_MAX = 1000
+LOGIN_BYTES_MAX = 16 << 10
 INT64_MAX = (1 << 63) - 1
 
 Client = Callable[[RemoteCaller], AbstractAsyncContextManager[AsyncClient]]
@@ -120,9 +123,13 @@ class Dashboard:
         if request.content_type != "application/json":
             raise_http_error(415, "a login request must be JSON with user and password")
         try:
-            given = await request.json()
+            given = json.loads(await BodyReader(request, LOGIN_BYTES_MAX).read_all())
             name, password = str(given["user"]), str(given["password"])
             (name + password).encode()  # JSON allows lone surrogates, which are not valid text
+        except BodyTooLarge:
+            raise_http_error(413, f"a login request must have at most {LOGIN_BYTES_MAX} bytes")
+        except InvalidRequest as error:
+            raise_http_error(400, str(error))
         except (ValueError, LookupError, TypeError, RecursionError):
             raise_http_error(400, "a login request must have a user and a password")
         caller = caller_of(request)
@@ -213,8 +220,8 @@ class Dashboard:
             return await key_browser.write_key(client, key, None, _integer(request, "revision", 1))
         revision = _integer(request, "revision", 0)
         try:
-            value = await request.clone(client_max_size=self._value_bytes_max + 1).read()
-        except web.HTTPRequestEntityTooLarge:
+            value = await BodyReader(request, self._value_bytes_max).read_all()
+        except BodyTooLarge:
             raise_http_error(
                 400,
                 f"the value is larger than {self._value_bytes_max} bytes; shorten it, or raise the "

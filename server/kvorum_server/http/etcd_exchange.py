@@ -8,10 +8,10 @@ from http import HTTPStatus
 from typing import Final
 
 from aiohttp import HttpVersion11, web
-from aiohttp.http import HttpProcessingError
 from google.protobuf.message import Message
 
-from kvorum_server.etcd.errors import EtcdError, Failure, kvorum_failure
+from kvorum import InvalidRequest
+from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, Failure, kvorum_failure
 from kvorum_server.etcd.json_messages import (
     ObjectSplitter,
     encode_response,
@@ -25,6 +25,7 @@ from kvorum_server.http.api_calls import (
     HttpExchange,
     SharedBuffers,
 )
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
@@ -105,6 +106,8 @@ class JsonExchange(HttpExchange):
         self.caller = caller
         self._signature = signature
         self._splitter = ObjectSplitter(signature.request_bytes_max)
+        # The last part of a message may also contain the start of the next message.
+        self._body = BodyReader(request, signature.request_bytes_max + PART_BYTES)
         self._has_read = False
 
     # --- Request ---
@@ -115,6 +118,7 @@ class JsonExchange(HttpExchange):
         """
         if self._signature.has_request_stream:
             await asyncio.sleep(0)  # a buffered body must not block the event loop
+            self._body.restart_limit()
             text = await self._read_object()
         else:
             text = None if self._has_read else await self._read_only_object()
@@ -140,9 +144,11 @@ class JsonExchange(HttpExchange):
     async def _read_object(self) -> bytes | None:
         while (text := self._splitter.take()) is None:
             try:
-                data = await self._request.content.read(PART_BYTES)
-            except (web.RequestPayloadError, HttpProcessingError):
-                raise invalid_json("the body does not match its HTTP encoding headers") from None
+                data = await self._body.read()
+            except BodyTooLarge:
+                raise EtcdError(REQUEST_TOO_LARGE) from None
+            except InvalidRequest as error:
+                raise invalid_json(str(error)) from None
             if not data and self._splitter.buffered_bytes:
                 raise invalid_json(
                     "the request body ends in the middle of an object, so it is not complete "

@@ -212,6 +212,7 @@ class HttpServer:
         runner = web.AppRunner(
             application,
             access_log=None,
+            auto_decompress=False,
             logger=_silent,
             max_line_size=self._line_bytes_max,
             keepalive_timeout=IDLE_SECONDS,

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from http import HTTPStatus
 
 from aiohttp import web
-from aiohttp.http import HttpProcessingError
 
-from kvorum import InvalidRequest, Item
+from kvorum import Item
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.http.api_calls import PART_BYTES, TRANSFER_SECONDS, HttpExchange, SharedBuffers
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge
 from kvorum_server.http.rest.errors import HEADERS, RestError
 
 EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
@@ -54,24 +54,20 @@ class RestExchange(HttpExchange):
         """Return the request body, whatever its content type. Raise RestError if it exceeds
         `bytes_max` or arrives too slowly, and InvalidRequest if it is malformed.
         """
-        body, size = bytearray(), self._request.content_length or 0
+        body, reader = bytearray(), BodyReader(self._request, bytes_max)
         try:
+            if (self._request.content_length or 0) > bytes_max:
+                raise BodyTooLarge
             async with asyncio.timeout(TRANSFER_SECONDS):
-                while size <= bytes_max and (part := await self._request.content.read(PART_BYTES)):
+                while part := await reader.read():
                     body += part
-                    size = len(body)
-                    self._set_received(size)
+                    self._set_received(len(body))
         except TimeoutError:
             reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
             raise RestError(HTTPStatus.REQUEST_TIMEOUT, "REQUEST_TIMEOUT", reason) from None
-        except (web.RequestPayloadError, HttpProcessingError):
-            raise InvalidRequest(
-                "the body does not match its Content-Encoding or Transfer-Encoding header; correct "
-                "or remove the header"
-            ) from None
-        if size > bytes_max:
+        except BodyTooLarge:
             reason = f"the value exceeds {bytes_max} bytes (value_bytes_max); store a smaller value"
-            raise RestError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "LIMIT_EXCEEDED", reason)
+            raise RestError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "LIMIT_EXCEEDED", reason) from None
         if self._is_closed:
             raise ConnectionResetError(
                 "the node aborted the request because its HTTP buffers reached their memory limit"

@@ -34,7 +34,7 @@ async def put_key(call: RestCall) -> web.StreamResponse:
     ttl = call.parameters.seconds("ttl")
     if "Content-Range" in call.request.headers:
         raise InvalidRequest("Content-Range is not supported; send the whole value")
-    # aiohttp decompresses a truncated gzip body without an error, so a part would be stored.
+    # The client could mean either the compressed or the decompressed bytes as the value.
     for encoding in call.request.headers.getall("Content-Encoding", ()):
         if encoding.lower() != "identity":
             raise InvalidRequest(
