@@ -26,6 +26,10 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 WIRE_VERSION = 1
 CLIENT_MESSAGE_BYTES_MAX = 8 * 1024 * 1024
 FRAME_BYTES_MAX = 1024 * 1024
+FRAME_LIST_MAX = 1 << 14
+"""The entries in one list of a frame: batches, the requests of a batch, or watches."""
+FRAME_REQUESTS_MAX = 1 << 17
+"""More than fit in the 1 MiB at which the client library closes a frame."""
 
 CONGESTION_DIVISOR = 4
 """A client is congested when its outbox exceeds its limit divided by this number."""
@@ -342,3 +346,9 @@ def check_size(data: bytes) -> None:
     """Raise BadFrame if a frame exceeds the size limit."""
     if len(data) > CLIENT_MESSAGE_BYTES_MAX:
         raise BadFrame(f"the frame has {len(data)} bytes; the limit is {CLIENT_MESSAGE_BYTES_MAX}")
+
+
+def check_length(length: int, noun: str, limit: int = FRAME_LIST_MAX) -> None:
+    """Raise BadFrame if `length` exceeds `limit`."""
+    if length > limit:
+        raise BadFrame(f"the frame has {length} {noun}; the limit is {limit}")

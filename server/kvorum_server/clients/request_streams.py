@@ -20,9 +20,11 @@ from kvorum_proto.kv_pb2 import ClientFrame, EncodedServerFrame, Inquiry, Propos
 from kvorum_server.clients.client_streams import (
     CONGESTION_DIVISOR,
     FRAME_BYTES_MAX,
+    FRAME_REQUESTS_MAX,
     BadFrame,
     ClientStream,
     ClientStreams,
+    check_length,
     check_size,
 )
 from kvorum_server.clients.load_shedding import FairShareLimiter
@@ -65,8 +67,12 @@ class RequestStream(ClientStream[Reply]):
             raise BadFrame("the frame is not a valid ClientFrame message") from None
         if not self.is_greeted:
             self.greet(frame)
+        check_length(len(frame.proposals) + len(frame.inquiries), "batches")
         proposals, inquiries = frame.proposals[:], frame.inquiries[:]
-        count = sum([len(part.ids) for part in proposals + inquiries])
+        lengths = [len(part.ids) for part in proposals + inquiries]
+        count = sum(lengths)
+        check_length(max(lengths, default=0), "requests in one batch")
+        check_length(count, "requests", FRAME_REQUESTS_MAX)
         self.requests += count
         self._sessions.submit(self, proposals, inquiries, len(data) // max(1, count))
 
@@ -260,13 +266,13 @@ class RequestStreams:
             if not self.propose(proposed, len(ids) * each_bytes):
                 self._reject_busy(stream, proposal.group, ids, each_bytes)
         for inquiry in inquiries:
-            ids, queries = tuple(inquiry.ids[:]), tuple(inquiry.queries[:])
+            ids, queries = tuple(inquiry.ids[:]), inquiry.queries
             if len(ids) != len(queries):
                 raise BadFrame(
                     f"a batch has {len(queries)} queries but {len(ids)} request ids; send one id "
                     "for each query"
                 )
-            queried = Queried(number, inquiry.group, ids, queries, identity)
+            queried = Queried(number, inquiry.group, ids, tuple(queries[:]), identity)
             if ids and not self.query(queried, len(ids) * each_bytes):
                 self._reject_busy(stream, inquiry.group, ids, each_bytes)
 

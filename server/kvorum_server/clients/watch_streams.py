@@ -21,6 +21,7 @@ from kvorum_server.clients.client_streams import (
     BadFrame,
     ClientStream,
     ClientStreams,
+    check_length,
     check_size,
 )
 from kvorum_server.events import Watched, WatchesRequested
@@ -54,6 +55,9 @@ class WatchStream(ClientStream[Watched]):
             frame = WatchFrame.FromString(data)
         except DecodeError:
             raise BadFrame("the frame is not a valid WatchFrame message") from None
+        check_length(len(frame.created), "new watches")
+        check_length(len(frame.cancelled), "cancelled watches")
+        check_length(len(frame.progress), "progress requests")
         for created in frame.created:
             if created.watch <= self._newest:
                 raise BadFrame(

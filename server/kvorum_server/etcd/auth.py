@@ -18,7 +18,7 @@ from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.passwords import PASSWORD_BYTES_MAX, hash_password
 from kvorum_server.auth.accounts import CAPABILITIES, AccountTable
 from kvorum_server.clients.logins import LoginRejected, Logins, check_encrypted
-from kvorum_server.etcd.context import Context, EtcdMethod, parse, unary
+from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
 from kvorum_server.etcd.errors import (
     NO_LEADER,
     USER_EMPTY,
@@ -102,7 +102,9 @@ class AuthService:
 
     async def _authenticate(self, context: Context) -> None:
         """Serve etcd's ``Authenticate`` call: verify a user name and password, and send a token."""
-        request = parse(etcd.AuthenticateRequest, await context.exchange.read() or b"")
+        message = await context.exchange.read() or b""
+        check_size(message, context.requester)
+        request = parse(etcd.AuthenticateRequest, message)
         is_enabled, caller = self._manager.access.is_enforced, context.exchange.caller
         with _login_errors(None if is_enabled else NOT_ENABLED):
             # The client is not logged in yet, so the limits on a user's calls do not apply.

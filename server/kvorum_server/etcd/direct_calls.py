@@ -18,7 +18,13 @@ from kvorum_server.etcd.context import TIMEOUT_SECONDS_MAX, check_size, parse, w
 from kvorum_server.etcd.errors import failure_of
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.selection import has_filters
-from kvorum_server.etcd.writes import TxnConversion, fill_put, fill_put_response, fill_txn
+from kvorum_server.etcd.writes import (
+    TxnConversion,
+    count_operations,
+    fill_put,
+    fill_put_response,
+    fill_txn,
+)
 from kvorum_server.gateway.direct_calls import DirectRead, DirectWrite, Requester
 from kvorum_server.transport.http2.call import Call, CallHandler
 
@@ -62,6 +68,7 @@ class RangeCall(DirectRead):
         self._keys_only = False
 
     def _start(self, message: bytes) -> None:
+        check_size(message, self._requester)
         request = parse(etcd.RangeRequest, message)
         if (
             request.range_end
@@ -127,6 +134,7 @@ class WriteCall(DirectWrite):
         command, keyspace = self._batch.submissions.add(), self._binding.keyspace
         if self._is_txn:
             txn = self._txn = parse(etcd.TxnRequest, message)
+            count_operations(txn, self._requester.limits.config)
             if not (_has_small_result(txn.success) and _has_small_result(txn.failure)):
                 self._release()
                 self._binding.hand_over(self._call, message)

@@ -14,6 +14,7 @@ from kvorum_server.etcd.ranges import RangeReader
 from kvorum_server.etcd.writes import (
     TxnConversion,
     add_deleted,
+    count_operations,
     fill_put,
     fill_put_response,
     fill_txn,
@@ -81,6 +82,7 @@ class KvService:
 
     async def txn(self, context: Context, request: etcd.TxnRequest) -> etcd.TxnResponse:
         """Evaluate the compares and run one branch atomically."""
+        count_operations(request, context.requester.limits.config)
         command, operations = wire.Submission(), operations_of(request)
         fill_txn(command.txn, request, context.keyspace)
         if context.requester.identity is not None:

@@ -10,7 +10,7 @@ import math
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
-from kvorum_server.etcd.context import Context, EtcdMethod, parse, unary
+from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
 from kvorum_server.etcd.errors import LEASE_TTL_TOO_LARGE, TIMED_OUT, EtcdError
 
 TTL_SECONDS_MIN = 2
@@ -126,6 +126,7 @@ async def _read_renewals(
     """
     try:
         while (message := await context.exchange.read()) is not None:
+            check_size(message, context.requester)
             await requests.put(parse(etcd.LeaseKeepAliveRequest, message).ID)
     except Exception as error:  # noqa: BLE001 - re-raised by the task that serves the call
         await requests.put(error)

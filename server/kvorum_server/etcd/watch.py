@@ -163,9 +163,10 @@ class WatchStream:
         message = await self._context.exchange.read()
         if message is None:
             return None
-        request = parse(etcd.WatchRequest, message)
         # Only overlong keys make a request this large, and the queue must not hold them.
-        return self._long_key() if len(message) > 2 * self._config.key_bytes_max + 1024 else request
+        if len(message) > 2 * self._config.key_bytes_max + 1024:
+            return self._long_key()
+        return parse(etcd.WatchRequest, message)
 
     def _long_key(self) -> EtcdError:
         limit = self._config.key_bytes_max

@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 from kvorum._operations import TXN_DEPTH_MAX
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_server.config import Config
 from kvorum_server.etcd.errors import (
     KEY_NOT_FOUND,
     LEASE_PROVIDED,
@@ -16,6 +17,7 @@ from kvorum_server.etcd.errors import (
 from kvorum_server.etcd.keyspace import Keyspace
 from kvorum_server.etcd.selection import Selection
 from kvorum_server.etcd.spans import Span, overlay
+from kvorum_server.kv.admission import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status
 
 TXN_OPERATIONS_MAX: Final = 128
@@ -54,30 +56,41 @@ def fill_put(put: wire.Put, request: etcd.PutRequest, keyspace: Keyspace) -> Non
         put.ignore_value, put.ignore_lease = request.ignore_value, request.ignore_lease
 
 
-def fill_txn(
-    txn: wire.Txn,
+def count_operations(
     request: etcd.TxnRequest,
-    keyspace: Keyspace,
+    config: Config,
+    count: int = 0,
     budget: int = TXN_OPERATIONS_MAX,
     depth: int = 1,
-) -> None:
-    """Convert etcd's txn `request` to kvorum's format, and store the result in `txn`. Raise
-    EtcdError if `request` is invalid.
+) -> int:
+    """Return `count` plus the compares and operations in `request` and its nested txns. Raise
+    EtcdError as soon as they exceed a limit.
     """
     if depth > TXN_DEPTH_MAX:
         # The leader could not parse a much deeper command, nor the others in the same frame.
         reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
         raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
-    budget -= max(len(request.compare), len(request.success), len(request.failure))
-    if budget < 0:
+    lengths = len(request.compare), len(request.success), len(request.failure)
+    budget, count = budget - max(lengths), count + sum(lengths)
+    if budget < 0 or count > TXN_TOTAL_FACTOR * config.transaction_operations_max:
         raise EtcdError(TOO_MANY_OPERATIONS)
+    for operation in request.success[:] + request.failure[:]:
+        if operation.HasField("request_txn"):
+            count = count_operations(operation.request_txn, config, count, budget, depth + 1)
+    return count
+
+
+def fill_txn(txn: wire.Txn, request: etcd.TxnRequest, keyspace: Keyspace) -> None:
+    """Copy `request`, which has passed :func:`count_operations`, into the command `txn`. Raise
+    EtcdError if `request` is invalid.
+    """
     txn.SetInParent()
     for compare in request.compare:
         _fill_compare(txn.compares.add(), compare, keyspace)
     for operation in request.success:
-        _fill_operation(txn.success.add(), operation, keyspace, budget, depth)
+        _fill_operation(txn.success.add(), operation, keyspace)
     for operation in request.failure:
-        _fill_operation(txn.failure.add(), operation, keyspace, budget, depth)
+        _fill_operation(txn.failure.add(), operation, keyspace)
 
 
 def _fill_compare(compare: wire.Compare, request: etcd.Compare, keyspace: Keyspace) -> None:
@@ -90,9 +103,7 @@ def _fill_compare(compare: wire.Compare, request: etcd.Compare, keyspace: Keyspa
     setattr(compare, field, getattr(request, field))  # as in etcd, an absent operand is zero
 
 
-def _fill_operation(
-    operation: wire.Operation, request: etcd.RequestOp, keyspace: Keyspace, budget: int, depth: int
-) -> None:
+def _fill_operation(operation: wire.Operation, request: etcd.RequestOp, keyspace: Keyspace) -> None:
     kind = request.WhichOneof("request")
     if kind == "request_put":
         fill_put(operation.put, request.request_put, keyspace)
@@ -109,7 +120,7 @@ def _fill_operation(
             True,
         )
     elif kind == "request_txn":
-        fill_txn(operation.txn, request.request_txn, keyspace, budget, depth + 1)
+        fill_txn(operation.txn, request.request_txn, keyspace)
     else:
         raise EtcdError(KEY_NOT_FOUND)  # etcd's error for an empty operation
 

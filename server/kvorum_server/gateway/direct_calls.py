@@ -384,7 +384,7 @@ class GetCall(DirectRead):
     """Serves one ``Get`` gRPC call."""
 
     def _start(self, message: bytes) -> None:
-        request = parse(api.GetRequest, message)
+        request = parse(api.GetRequest, message, self._requester.limits.config)
         is_stale = request.HasField("max_staleness_ms")
         self._read(message, request.key, get_query(request, is_stale), is_stale)
 
@@ -494,7 +494,7 @@ class WriteCall(DirectWrite):
         self._has_request_id = False
 
     def _start(self, message: bytes) -> None:
-        request: Any = parse(self._method.request, message)
+        request: Any = parse(self._method.request, message, self._requester.limits.config)
         command = self._batch.submissions.add()
         self._key = self._method.fill(command, request)
         if request.request_id:

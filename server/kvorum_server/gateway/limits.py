@@ -66,6 +66,7 @@ class Limits:
     """One node's limits on the calls that its gateway serves: unary calls, scans and watches."""
 
     def __init__(self, config: Config) -> None:
+        self.config = config
         self.value_bytes_max = config.value_bytes_max
         self._calls = FairShareLimiter(
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max

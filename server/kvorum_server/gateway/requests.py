@@ -12,9 +12,15 @@ from kvorum._core.results import Decoder
 from kvorum._operations import RESERVED, TXN_DEPTH_MAX, as_key
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
+from kvorum_server.config import Config
+from kvorum_server.kv.admission import count_txn
+from kvorum_server.kv.rejection import Rejection
 from kvorum_server.kv.request_ids import DIGEST_BYTES
 
 M = TypeVar("M", bound=Message)
+
+REQUEST_MARGIN_BYTES: Final = 64 << 10
+"""Allows for the fields that ``request_bytes_max`` does not count. The leader's check is exact."""
 
 DEFAULT_SECONDS: Final = 5.0
 """How long the cluster may spend on a call without a deadline."""
@@ -41,16 +47,26 @@ def cluster_timeout(remaining: float | None) -> float:
     return int(max(remaining - reserve, remaining / 2, 0.01) * 100 + 0.5) / 100
 
 
-def parse(kind: type[M], request: bytes) -> M:
+def parse(kind: type[M], request: bytes, config: Config) -> M:
     """Parse the bytes `request` as a protobuf message of type `kind`. Raise InvalidRequest if the
-    message is malformed or has unknown fields.
+    message is malformed or has unknown fields, and LimitExceeded if it is too large.
     """
+    if len(request) > config.request_bytes_max + REQUEST_MARGIN_BYTES:
+        raise LimitExceeded(
+            f"the request has {len(request)} bytes, which exceeds request_bytes_max "
+            f"({config.request_bytes_max}); send less data"
+        )
     try:
         message = kind.FromString(request)
     except DecodeError:
         raise InvalidRequest(
             f"the request is not a valid {kind.__name__} message, or is nested too deeply"
         ) from None
+    if isinstance(message, api.TxnRequest):
+        try:
+            count_txn(message, config)
+        except Rejection as rejection:
+            raise LimitExceeded(rejection.error.message) from None
     message.DiscardUnknownFields()
     size = message.ByteSize()
     # The sizes also differ if the client encodes a message differently.

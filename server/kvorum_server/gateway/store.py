@@ -72,7 +72,7 @@ class Streams:
         reads them.
         """
         with requester.limits.scans.hold(requester.connection, requester.identity):
-            request = parse(api.ScanRequest, message)
+            request = parse(api.ScanRequest, message, requester.limits.config)
             is_stale = request.HasField("max_staleness_ms")
             start, end, prefix = request.start or None, request.end or None, request.prefix or None
             items = client.scan(
@@ -99,9 +99,16 @@ class Streams:
         """
         hold = partial(requester.limits.watches.hold, requester.connection, requester.identity)
         with hold():
-            request = parse(api.WatchRequest, message)
+            request = parse(api.WatchRequest, message, requester.limits.config)
             if request.from_revision and request.resume:
                 raise InvalidRequest("give either from_revision or resume, not both")
+            if len(request.resume) > 1:
+                table = await client.caller.table("watch", _page_timeout(context))
+                if len(request.resume) > len(table.groups):
+                    raise InvalidRequest(
+                        f"resume has {len(request.resume)} entries, but the cluster has "
+                        f"{len(table.groups)} partitions; copy resume from the last response"
+                    )
             # The library validates the range and finds the start, but its watch is never started.
             watch = client.watch(
                 request.key or None,
@@ -219,7 +226,7 @@ async def serve_lease_call(
     requester.limits.start_call(requester.connection, len(message), name == "LeaseKeepAlive")
     try:
         timeout = cluster_timeout(context.time_remaining())
-        response = await method(client, parse(kind, message), timeout)
+        response = await method(client, parse(kind, message, requester.limits.config), timeout)
     finally:
         requester.limits.end_call(requester.connection)
     context.call.respond(response.SerializeToString())

@@ -6,7 +6,7 @@ depends only on the submission and Config, so every node reaches the same one. A
 these checks, but it is deterministic for any input.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, MutableSequence
 from typing import Any
 
 from kvorum_proto.command_pb2 import (
@@ -23,6 +23,7 @@ from kvorum_proto.command_pb2 import (
     PreCommit,
     Prepare,
     Put,
+    Query,
     Range,
     Recover,
     Submission,
@@ -30,7 +31,9 @@ from kvorum_proto.command_pb2 import (
     TransactionPart,
     Txn,
 )
+from kvorum_proto.store_pb2 import TxnRequest
 from kvorum_proto.wire.tokens import TokenRange, tag_of
+from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection, check_token
 from kvorum_server.kv.request_ids import check_request
@@ -43,6 +46,11 @@ TRANSACTION_NUMBER_BYTES = 16
 TXN_TOTAL_FACTOR = 8
 """The limit on the total size of a txn, including its nested txns, as a multiple of the option
 ``transaction_operations_max``. The size is the number of compares and operations.
+"""
+
+QUERY_KEYS_MAX = 16_384
+"""The keys and ranges in a query that validates or reserves them, unless ``transaction_keys_max``
+is higher.
 """
 
 
@@ -180,46 +188,24 @@ class Admission:
         self._ttl(grant.ttl_ms)
 
     def _lease_keep_alive(self, renewal: LeaseKeepAlive) -> None:
-        limit = self._config.lease_keep_alives_max
-        _at_most(limit, "lease_keep_alives_max", len(renewal.leases), "leases")
+        _count_leases(renewal, self._config)
 
     def _txn(self, txn: Txn) -> None:
         self._request(txn.ByteSize())
-        self._count(txn, 0, used=0, depth=1)
+        count_txn(txn, self._config)
+        self._txn_contents(txn)
         _written(txn.success)
         _written(txn.failure)
 
-    def _count(self, txn: Txn, count: int, *, used: int, depth: int) -> int:
-        """Validate the etcd-style transaction `txn` and the transactions nested in it.
-
-        `count` is the number of operations and compares seen so far. Return `count` plus the number
-        found in `txn`, including its nested transactions.
-        """
-        limit = self._config.transaction_operations_max
-        _at_most(
-            self._config.transaction_depth_max, "transaction_depth_max", depth, "nested levels"
-        )
-        # Two limits apply. `used` adds up the longest list of this txn and of each txn that
-        # encloses it. `count` adds up all lists of all txns in the command.
-        lengths = len(txn.compares), len(txn.success), len(txn.failure)
-        used, count = used + max(lengths), count + sum(lengths)
-        _at_most(limit, "transaction_operations_max", used, "operations or compares")
-        # Without a total, sibling txns could multiply to a command that stalls the node.
-        _at_most(
-            TXN_TOTAL_FACTOR * limit,
-            f"{TXN_TOTAL_FACTOR} times transaction_operations_max",
-            count,
-            "operations and compares in all nested txns",
-        )
+    def _txn_contents(self, txn: Txn) -> None:
         for compare in txn.compares:
             self._compare(compare)
         for branch in (txn.success, txn.failure):
             for operation in branch:
                 if operation.HasField("txn"):
-                    count = self._count(operation.txn, count, used=used, depth=depth + 1)
+                    self._txn_contents(operation.txn)
                 else:
                     self._operation(operation)
-        return count
 
     def _compare(self, compare: Compare) -> None:
         self._range(compare.key, compare.range_end)
@@ -281,9 +267,7 @@ class Admission:
         Duplicates are rejected.
         """
         self._request(part.ByteSize())
-        count = len(part.reads) + len(part.scans) + len(part.writes)
-        limit = self._config.transaction_keys_max
-        _at_most(limit, "transaction_keys_max", count, "keys and ranges")
+        _count_part(part, self._config.transaction_keys_max)
         for read in part.reads:
             self._range(read.key, b"")
         for scan in part.scans:
@@ -306,10 +290,7 @@ class Admission:
                     key = operation.increment.key
                     self._increment(operation.increment)
                 case _:
-                    raise Rejection(
-                        ErrorCode.MALFORMED,
-                        "a transaction can write only with put, delete and increment",
-                    )
+                    raise _unsupported_write()
             if key in written:
                 raise _invalid("the transaction writes a key twice")
             written.add(key)
@@ -349,6 +330,81 @@ class Admission:
     def _request(self, size: int) -> None:
         limit = self._config.request_bytes_max
         _at_most(limit, "request_bytes_max", size, "bytes of request")
+
+
+def check_command_lengths(submission: Submission, config: Config) -> Error | None:
+    """Return an error if a list in `submission` is too long. Call this before iterating over it."""
+    arm = submission.WhichOneof("command")
+    try:
+        if arm == "txn":
+            count_txn(submission.txn, config)
+        elif arm in ("prepare", "decide"):
+            _count_part(getattr(submission, arm).part, config.transaction_keys_max)
+        elif arm == "lease_keep_alive":
+            _count_leases(submission.lease_keep_alive, config)
+        elif arm in ("add_user", "change_role"):
+            for field, value in getattr(submission, arm).ListFields():
+                if isinstance(value, MutableSequence):
+                    _at_most(USERS_MAX, "a fixed number", len(value), f"entries in {field.name}")
+    except Rejection as rejection:
+        return rejection.error
+    return None
+
+
+def check_query_lengths(query: Query, config: Config) -> Error | None:
+    """Return an error if a list in `query` is too long. Call this before iterating over it."""
+    arm = query.WhichOneof("query")
+    if arm in ("validate", "reserve"):
+        try:
+            _count_part(getattr(query, arm).part, config.transaction_keys_max, QUERY_KEYS_MAX)
+        except Rejection as rejection:
+            return rejection.error
+    return None
+
+
+def count_txn(
+    txn: Txn | TxnRequest, config: Config, count: int = 0, used: int = 0, depth: int = 1
+) -> int:
+    """Return `count` plus the compares and operations in `txn` and its nested txns. Raise Rejection
+    as soon as they exceed a limit.
+    """
+    limit = config.transaction_operations_max
+    _at_most(config.transaction_depth_max, "transaction_depth_max", depth, "nested levels")
+    # Two limits apply. `used` adds up the longest list of this txn and of each txn that
+    # encloses it. `count` adds up all lists of all txns in the command.
+    lengths = len(txn.compares), len(txn.success), len(txn.failure)
+    used, count = used + max(lengths), count + sum(lengths)
+    _at_most(limit, "transaction_operations_max", used, "operations or compares")
+    # Without a total, sibling txns could multiply to a command that stalls the node.
+    _at_most(
+        TXN_TOTAL_FACTOR * limit,
+        f"{TXN_TOTAL_FACTOR} times transaction_operations_max",
+        count,
+        "operations and compares in all nested txns",
+    )
+    for operation in txn.success[:] + txn.failure[:]:
+        if operation.HasField("txn"):
+            count = count_txn(operation.txn, config, count, used, depth + 1)
+    return count
+
+
+def _count_part(part: TransactionPart, limit: int, tolerated: int = 0) -> None:
+    count = len(part.reads) + len(part.scans) + len(part.writes)
+    if count > tolerated:
+        _at_most(limit, "transaction_keys_max", count, "keys and ranges")
+    # The permission check would iterate over a txn, whose length is not counted here.
+    if any(write.HasField("txn") for write in part.writes[:]):
+        raise _unsupported_write()
+
+
+def _unsupported_write() -> Rejection:
+    return Rejection(
+        ErrorCode.MALFORMED, "a transaction can write only with put, delete and increment"
+    )
+
+
+def _count_leases(renewal: LeaseKeepAlive, config: Config) -> None:
+    _at_most(config.lease_keep_alives_max, "lease_keep_alives_max", len(renewal.leases), "leases")
 
 
 def _always_valid(_: object) -> None:

@@ -17,6 +17,7 @@ from kvorum_proto.net.tls import Tls
 from kvorum_server.clients import health_service, reflection_service
 from kvorum_server.clients.backup_service import BackupService
 from kvorum_server.clients.client_calls import ClientCalls
+from kvorum_server.clients.client_streams import CLIENT_MESSAGE_BYTES_MAX
 from kvorum_server.clients.cluster_calls import ClusterCalls
 from kvorum_server.clients.logins import Logins
 from kvorum_server.config import Config
@@ -34,6 +35,7 @@ from kvorum_server.transport.http2.task_call import TaskCall, Tasks
 from kvorum_server.transport.listener import Listener
 from kvorum_server.transport.open_files import FileBudget
 from kvorum_server.transport.rejections import Rejections
+from kvorum_server.transport.status import Status
 from kvorum_server.transport.tls_policy import TlsPolicy
 from kvorum_server.transport.unauthenticated import UnauthenticatedConnections
 
@@ -46,6 +48,8 @@ BIDIRECTIONAL = ("KV/Session", "KV/Watch", EXCHANGE)
 
 UNARY_CALLS_PER_CONNECTION = 4096
 """A connection may have this many calls besides its watches. Clients queue any further calls."""
+CONTROL_REQUEST_BYTES_MAX = 256 << 10
+"""The size limit of a request without keys or values, such as a login or a health check."""
 CLOSE_SECONDS = 0.2
 """How long gRPC clients get to receive their last responses when the node stops."""
 
@@ -66,7 +70,7 @@ def shared_handlers(
     return {
         "KV/Session": clients.session,
         "KV/Watch": clients.watch,
-        "KV/Execute": unary(clients.execute),
+        "KV/Execute": unary(clients.execute, bytes_max=CLIENT_MESSAGE_BYTES_MAX),
         "Cluster/Status": unary(cluster.status),
         "Cluster/TransferLeadership": unary(cluster.transfer),
         "Cluster/CompareStates": unary(cluster.compare),
@@ -208,13 +212,13 @@ def task_method(handler: Handler, tasks: Tasks, kind: int = UNARY) -> Method:
     )
 
 
-def unary(handler: UnaryHandler) -> Handler:
+def unary(handler: UnaryHandler, bytes_max: int = CONTROL_REQUEST_BYTES_MAX) -> Handler:
     """Wrap the unary RPC `handler` in a stream handler, which reads one request from the stream and
     writes the response to it.
     """
 
     async def handle(context: ServicerContext) -> None:
-        request = await context.read()
+        request = await _read_request(context, bytes_max)
         if isinstance(request, bytes):
             await context.write(await handler(request, context))
 
@@ -227,8 +231,16 @@ def download(handler: DownloadHandler) -> Handler:
     """
 
     async def handle(context: ServicerContext) -> None:
-        request = await context.read()
+        request = await _read_request(context, CONTROL_REQUEST_BYTES_MAX)
         if isinstance(request, bytes):
             await handler(request, context)
 
     return handle
+
+
+async def _read_request(context: ServicerContext, bytes_max: int) -> object:
+    request = await context.read()
+    if isinstance(request, bytes) and len(request) > bytes_max:
+        reason = f"the request has {len(request)} bytes; the limit is {bytes_max}"
+        await context.abort(Status.INVALID_ARGUMENT, reason)
+    return request

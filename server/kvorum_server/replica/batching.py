@@ -33,6 +33,7 @@ from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
 from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.auth.user_limits import LIMITS_LEVEL
 from kvorum_server.config import Config
+from kvorum_server.kv.admission import check_command_lengths
 from kvorum_server.kv.locks import locked
 from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.state_machine import StateMachine
@@ -65,6 +66,9 @@ FREEING_COMMANDS = frozenset(
 
 NODE_COMMANDS = frozenset({"finish", "drop", "set_token_key", "record_backup"})
 """Internal commands that only other nodes may send."""
+
+SMALL_BATCH_BYTES = 16 << 10
+"""A batch up to this size is cheap to authorize, even if its commands exceed their limits."""
 
 DRAIN_MS = 250
 """An estimate of the time, in milliseconds, that a node needs to process a full request queue. Used
@@ -143,6 +147,7 @@ def admit(
     machine: StateMachine,
     disk_full_reason: str | None,
     *,
+    config: Config,
     level: int,
     log_time: int = 0,
     from_node: bool = False,
@@ -164,15 +169,17 @@ def admit(
         batch = CommandBatch.FromString(commands)
     except DecodeError:
         return _all_malformed(ids, "the commands are not a valid encoded CommandBatch")
-    submissions = batch.submissions[:]
-    if len(submissions) != len(ids):
+    if len(batch.submissions) != len(ids):
         return _all_malformed(
             ids,
-            f"the batch has {len(submissions)} commands but {len(ids)} request ids",
+            f"the batch has {len(batch.submissions)} commands but {len(ids)} request ids",
         )
+    submissions = batch.submissions[:]
+    rejections = _clear_oversized(submissions, config) if len(commands) > SMALL_BATCH_BYTES else {}
+    if rejections:
+        commands = batch.SerializeToString()
     if level >= USERS_LEVEL and _add_user(submissions, authorizer, level):
         commands = CommandBatch(submissions=submissions).SerializeToString()
-    rejections: dict[int, bytes] = {}
     batch.DiscardUnknownFields()
     # Identical bytes prove that there were no unknown fields. Otherwise there may have been some,
     # or the client merely encodes differently.
@@ -196,6 +203,8 @@ def admit(
     elif yielding:
         rejections = _reject_prepares(submissions, yielding) | rejections
     for position, submission in enumerate(submissions):
+        if position in rejections and not submission.HasField("command"):
+            continue
         error = None if authorizer is None else authorizer.command(submission)
         if error is None and not (from_node and submission.WhichOneof("command") in NODE_COMMANDS):
             error = machine.admit(submission) or _check_request_id(submission, level)
@@ -208,6 +217,17 @@ def admit(
     if not rejections:
         return Admitted(submissions, list(ids), commands)
     return _without(submissions, ids, rejections)
+
+
+def _clear_oversized(submissions: list[Submission], config: Config) -> dict[int, bytes]:
+    """Empty the commands whose lists are too long, and return their errors by position."""
+    rejections: dict[int, bytes] = {}
+    for position, submission in enumerate(submissions):
+        error = check_command_lengths(submission, config)
+        if error is not None:
+            rejections[position] = Result(error=error).SerializeToString()
+            submission.Clear()
+    return rejections
 
 
 def _needs_no_space(submission: Submission) -> bool:

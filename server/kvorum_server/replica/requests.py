@@ -31,6 +31,7 @@ from kvorum_server.auth.authorizer import Authorizer
 from kvorum_server.config import Config
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Proposed, Queried
+from kvorum_server.kv.admission import check_query_lengths
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.batching import (
     Admitted,
@@ -147,6 +148,7 @@ class Requests:
             ids,
             replica.machine,
             replica.disk_full_reason(),
+            config=self._config,
             level=level,
             log_time=replica.log_time,
             from_node=from_node,
@@ -177,12 +179,13 @@ class Requests:
         replica = self._replica
         connection = queried.connection
         for request, query in zip(queried.ids, queried.queries, strict=True):
-            if authorizer is not None:
-                denied = authorizer if isinstance(authorizer, Error) else authorizer.query(query)
-                if denied is not None:
-                    result = Result(error=denied).SerializeToString()
-                    replica.reply(connection, [request], [result], outbox)
-                    continue
+            error = check_query_lengths(query, self._config)
+            if error is None and authorizer is not None:
+                error = authorizer if isinstance(authorizer, Error) else authorizer.query(query)
+            if error is not None:
+                result = Result(error=error).SerializeToString()
+                replica.reply(connection, [request], [result], outbox)
+                continue
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)

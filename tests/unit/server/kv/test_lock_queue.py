@@ -31,7 +31,15 @@ class Partition(Harness):
             self.sequence += 1
             submission.session, submission.sequence = self.session, self.sequence
         encoded = wire.CommandBatch(submissions=[submission]).SerializeToString()
-        admitted = admit(encoded, (1,), self.machine, None, level=self.level, log_time=self.stamp)
+        admitted = admit(
+            encoded,
+            (1,),
+            self.machine,
+            None,
+            config=Config(),
+            level=self.level,
+            log_time=self.stamp,
+        )
         if admitted.rejections:
             return wire.Result.FromString(admitted.rejections[0])
         return self.do(wire.CommandBatch.FromString(admitted.encoded).submissions[0])

@@ -36,7 +36,7 @@ message an unknown field.
 def admit_batch(
     commands: bytes, count: int = 1, *, disk_full: str | None = None, level: int = 1
 ) -> Admitted:
-    return admit(commands, tuple(range(count)), MACHINE, disk_full, level=level)
+    return admit(commands, tuple(range(count)), MACHINE, disk_full, config=Config(), level=level)
 
 
 def codes(admitted: Admitted) -> list[int]:
