@@ -134,6 +134,7 @@ async def _run_read_only(context: Context, command: wire.Submission) -> wire.Txn
             return result
         del result
         await context.exchange.wait_for_capacity(size_bytes)
+        context.requester.check_credentials("etcdserverpb.KV/Txn")
 
 
 async def _authorize_past_reads(context: Context, operations: list[etcd.RequestOp]) -> None:

@@ -124,6 +124,7 @@ class Reservation:
                 await self._context.exchange.wait_for_capacity(MEDIUM_BYTES)
         except TimeoutError:
             raise Busy("the node has too many unsent responses; try again later") from None
+        self._context.requester.check_credentials("etcdserverpb.KV/Range")
 
     async def _acquire_lock(self) -> None:
         await self._reader.large_read.acquire()

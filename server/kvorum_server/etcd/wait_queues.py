@@ -7,14 +7,16 @@ create revision under ``NAME/`` is the owner. Every other candidate waits for it
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from kvorum import Compacted, KvorumError
+from kvorum import Compacted, KvorumError, PermissionDenied, Unauthenticated
 from kvorum._operations import prefix_end
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
+from kvorum_server.auth.tokens import RESCUE
 from kvorum_server.etcd.context import (
     TIMEOUT_SECONDS_MAX,
     Context,
@@ -23,10 +25,11 @@ from kvorum_server.etcd.context import (
     check_size,
     parse,
 )
-from kvorum_server.etcd.errors import EtcdError, Failure
+from kvorum_server.etcd.errors import PERMISSION_DENIED, EtcdError, Failure
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
 from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
 from kvorum_server.gateway.subscription import (
     EventBatch,
     EventEncoder,
@@ -133,6 +136,7 @@ class WaitQueues:
         self._kv = kv
         self._lease = lease
         self._encoder = EventEncoder(lambda events: b"")
+        self._leaving: set[asyncio.Task[None]] = set()
 
     async def acquire(
         self, context: Context, name: bytes, lease: int, value: bytes, *, if_deleted: Failure
@@ -147,9 +151,15 @@ class WaitQueues:
         joining = asyncio.create_task(self._join(context, name, lease, value))
         try:
             candidate = await asyncio.shield(joining)
+            check = partial(self._check_access, context, candidate.key)
             while candidate.predecessor:
                 await self.next_events(
-                    context, candidate.predecessor, b"", candidate.revision, without_puts=True
+                    context,
+                    candidate.predecessor,
+                    b"",
+                    candidate.revision,
+                    without_puts=True,
+                    check=check,
                 )
                 queue = await self._kv.range(context, candidates_of(name))
                 found = _find(queue.kvs, candidate.key, candidate.lease, queue.header.revision)
@@ -161,10 +171,37 @@ class WaitQueues:
                     joining = asyncio.create_task(self._join(context, name, found.lease, value))
                     candidate = await asyncio.shield(joining)
         except (KvorumError, asyncio.CancelledError):
-            with contextlib.suppress(KvorumError):  # the key is still deleted with its lease
-                await self._leave(context, await joining)
+            # A revocation can first fail the wait and then cancel the call.
+            leaving = asyncio.create_task(self._undo_join(context, joining))
+            self._leaving.add(leaving)
+            leaving.add_done_callback(self._leaving.discard)
+            await asyncio.shield(leaving)
             raise
         return candidate
+
+    def _has_access(self, context: Context, key: bytes) -> bool:
+        """Return whether the call's user may still write `key`, according to this node."""
+        access = self._node.manager.access
+        permissions = access.permissions(context.requester.identity, allow_stale=True)
+        if isinstance(permissions, Error):
+            return permissions.code != UNAUTHENTICATED
+        return not access.is_enforced or permissions.may_write(context.keyspace.stored_key(key))
+
+    def _check_access(self, context: Context, key: bytes) -> None:
+        if not self._has_access(context, key):
+            context.requester.check_credentials("v3lockpb.Lock/Lock")
+            raise EtcdError(PERMISSION_DENIED)
+
+    async def _undo_join(self, context: Context, joining: "asyncio.Task[Candidate]") -> None:
+        with contextlib.suppress(KvorumError):  # the key is still deleted with its lease
+            joined = await joining
+            if self._has_access(context, joined.key):
+                with contextlib.suppress(PermissionDenied, Unauthenticated):
+                    await self._leave(context, joined)
+                    return
+            # The user can no longer delete the key, which would block the queue for a whole TTL.
+            with context.requester.clients.using(RESCUE) as client:
+                await self._leave(replace(context, client=client), joined)
 
     async def _join(self, context: Context, name: bytes, lease: int, value: bytes) -> Candidate:
         requester = context.requester
@@ -201,11 +238,18 @@ class WaitQueues:
         await self._kv.txn(context, request)
 
     async def next_events(
-        self, context: Context, key: bytes, end: bytes, after: int, *, without_puts: bool = False
+        self,
+        context: Context,
+        key: bytes,
+        end: bytes,
+        after: int,
+        *,
+        without_puts: bool = False,
+        check: Callable[[], None] = lambda: None,
     ) -> list[WatchEvent]:
         """Wait for a change in the key range from `key` to `end`, and return the first batch of
         watch events after the revision `after`. Return an empty list if those events have been
-        compacted.
+        compacted. `check` runs periodically and after the change, and may raise to end the wait.
         """
         keyspace, requester, subscriber = context.keyspace, context.requester, _NextEvents()
         key, end = keyspace.stored_range(key, end)
@@ -220,12 +264,15 @@ class WaitQueues:
             caller=context.client.caller,
         )
         check_seconds = self._node.config.watch_progress_interval_ms / 2000
+        if requester.identity is not None:
+            check_seconds = min(check_seconds, CREDENTIALS_CHECK_SECONDS)
         subscription.attach()
         try:
             while not subscriber.result.done():
                 subscription.refresh_positions()
                 subscription.prefer_local_replicas(partial(has_current_replica, self._node.manager))
                 await asyncio.wait([subscriber.result], timeout=check_seconds)
+                check()
         finally:
             subscription.detach()
         result = subscriber.result.result()

@@ -87,6 +87,7 @@ class Requester:
         limits: Limits,
         tasks: Tasks,
         level: Callable[[], int],
+        recheck: Callable[[str], wire.Error | None],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.connection = connection
@@ -97,7 +98,17 @@ class Requester:
         self.limits = limits
         self.tasks = tasks
         self.level = level
+        self._recheck = recheck
         self._key = key_of(identity)
+
+    def check_credentials(self, method: str) -> None:
+        """Raise a KvorumError if the caller may no longer use `method`.
+
+        Call this after waiting for the caller, because requests are forwarded without its token.
+        """
+        error = self._recheck(method)
+        if error is not None:
+            raise from_wire(error)
 
     def caller(self) -> Caller:
         """Return the ``Caller`` that forwards requests to the cluster as the user
@@ -373,6 +384,11 @@ class DirectRead(DirectCall):
         because the connection's send buffer was full.
         """
         self._release()
+        try:
+            self._requester.check_credentials("get")
+        except KvorumError as error:
+            self._finish(error)
+            return
         # The client library may still hold this object for the first read, and relies on done() to
         # see that this read has ended. The second read therefore needs a new object.
         retry = self._call.handler = self._restarted()

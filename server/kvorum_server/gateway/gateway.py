@@ -215,6 +215,7 @@ class Gateway:
             limits=self._limits,
             tasks=self._tasks,
             level=self._level,
+            recheck=lambda method: self._guard.authorize(method, caller, True),
         )
 
     def _bind(self, handler: Callable[..., CallHandler], caller: RemoteCaller) -> OpenCall:

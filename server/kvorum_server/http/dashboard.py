@@ -227,6 +227,7 @@ class Dashboard:
                 f"the value is larger than {self._value_bytes_max} bytes; shorten it, or raise the "
                 "server option value_bytes_max",
             )
+        self._gateway.requester(caller_of(request)).check_credentials(request.path)
         return await key_browser.write_key(client, key, value, revision)
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
@@ -11,7 +11,14 @@ from aiohttp import HttpVersion11, web
 from google.protobuf.message import Message
 
 from kvorum import InvalidRequest
-from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, Failure, kvorum_failure
+from kvorum_proto.command_pb2 import Error
+from kvorum_server.etcd.errors import (
+    REQUEST_TOO_LARGE,
+    EtcdError,
+    Failure,
+    failure_of_rejection,
+    kvorum_failure,
+)
 from kvorum_server.etcd.json_messages import (
     ObjectSplitter,
     encode_response,
@@ -101,9 +108,11 @@ class JsonExchange(HttpExchange):
         signature: Signature,
         caller: RemoteCaller,
         buffers: SharedBuffers,
+        recheck: Callable[[], Error | None],
     ) -> None:
         super().__init__(request, buffers, HEADERS)
         self.caller = caller
+        self._recheck = recheck
         self._signature = signature
         self._splitter = ObjectSplitter(signature.request_bytes_max)
         # The last part of a message may also contain the start of the next message.
@@ -139,6 +148,8 @@ class JsonExchange(HttpExchange):
         except TimeoutError:
             reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
             raise EtcdError(kvorum_failure(Status.DEADLINE_EXCEEDED, reason)) from None
+        if error := self._recheck():
+            raise EtcdError(failure_of_rejection(error, self.caller))
         return text or b"{}"
 
     async def _read_object(self) -> bytes | None:

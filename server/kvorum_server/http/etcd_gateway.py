@@ -161,7 +161,8 @@ class JsonGateway:
     ) -> web.StreamResponse:
         try:
             caller = self._authorize(name, request)
-            exchange = JsonExchange(request, signature, caller, self._calls.buffers)
+            recheck = partial(self._guard.authorize, name, caller, True)
+            exchange = JsonExchange(request, signature, caller, self._calls.buffers, recheck)
             with self._admit(name, caller, request), contextlib.closing(exchange):
                 return await exchange.finish(await self._api.serve(name, exchange))
         except (EtcdError, Busy) as error:

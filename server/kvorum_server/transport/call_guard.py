@@ -9,8 +9,8 @@ the permissions for each of those requests.
 """
 
 import enum
-from collections.abc import Callable, Mapping
-from typing import Protocol, TypeAlias
+from collections.abc import Mapping
+from typing import Protocol
 
 from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error
 from kvorum_proto.shorten import shorten
@@ -101,8 +101,13 @@ The lifetime can be long because these tokens are sent only to cluster nodes, an
 when the user is deleted.
 """
 
-Authorize: TypeAlias = Callable[[str, RemoteCaller], Error | None]
-"""Returns the error for a caller that may not use a method or path, or None."""
+
+class Authorize(Protocol):
+    """The type of :meth:`CallGuard.authorize`."""
+
+    def __call__(
+        self, method: str, caller: RemoteCaller, is_recheck: bool = False, /
+    ) -> Error | None: ...
 
 
 def status_of(error: Error) -> Status:
@@ -180,9 +185,11 @@ class CallGuard:
             reason=reason,
         )
 
-    def authorize(self, method: str, caller: RemoteCaller) -> Error | None:
+    def authorize(
+        self, method: str, caller: RemoteCaller, is_recheck: bool = False
+    ) -> Error | None:
         """Check whether `caller` may call `method`. Return None if so, or the error to
-        reply with.
+        reply with. A recheck of an admitted call is audited only if it fails.
         """
         required = requirement_of(method)
         # A node reads the status of others, also before it joins their cluster.
@@ -197,7 +204,7 @@ class CallGuard:
             error, identity = identity, None
         else:
             error = self._access.check_capability(identity, required)
-        if error is not None or required in ("members", "backup"):
+        if error is not None or (required in ("members", "backup") and not is_recheck):
             self._write_audit(
                 user=caller.names.user if identity is None else identity.name,
                 address=caller.address,

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import NoReturn, TypeAlias
 
+from kvorum_proto.command_pb2 import Error
 from kvorum_proto.wire.stream import (
     END,
     HEAD,
@@ -29,14 +30,27 @@ Handler: TypeAlias = Callable[[ServicerContext], Awaitable[None]]
 class FramedCall:
     """A call over kvorum's own frame protocol. Handlers use it in the same way as a gRPC call."""
 
-    def __init__(self, stream: Stream, caller: RemoteCaller, answered: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        caller: RemoteCaller,
+        answered: Callable[[], None],
+        recheck: Callable[[], Error | None],
+    ) -> None:
         self.caller = caller
         self._stream = stream
         self._answered: Callable[[], None] | None = answered
-        self.read = stream.read
+        self._recheck = recheck
         self.deliver_to = stream.deliver_to
         self.peer = stream.peer
         self.round_trip_seconds = stream.round_trip_seconds
+
+    async def read(self) -> bytes | None:
+        """Return the next frame, or None at the end. Abort if the caller has lost its access."""
+        frame = await self._stream.read()
+        if frame is not None and (error := self._recheck()):
+            await self.abort(status_of(error), error.message)
+        return frame
 
     async def write(self, frame: bytes, /) -> None:
         """Send the response message `frame` to the client. Wait if the connection's write buffer is
@@ -116,9 +130,9 @@ class FrameServer:
         """Authorize the call on `stream` and run its handler. Close the stream when the caller has
         received the end of the response.
         """
-        call = FramedCall(
-            stream, connection.calls(opening.token), partial(connection.served, opening.method)
-        )
+        caller = connection.calls(opening.token)
+        recheck = partial(self._authorize, opening.method, caller, True)
+        call = FramedCall(stream, caller, partial(connection.served, opening.method), recheck)
         try:
             with contextlib.suppress(Aborted, StreamBroken):
                 if reason := connection.check_tls(opening.method):

@@ -42,6 +42,7 @@ async def put_key(call: RestCall) -> web.StreamResponse:
                 "exactly the bytes to store"
             )
     value = await call.exchange.read_value(call.requester.limits.value_bytes_max)
+    call.requester.check_credentials("/v1/kv/*")
     with _in_flight(call, len(key) + len(value)):
         if preconditions:
             revision = await preconditions.write(call.client, Put(key, value, ttl=ttl))

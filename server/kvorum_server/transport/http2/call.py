@@ -1,5 +1,6 @@
 """One call on an HTTP/2 connection: its request messages, its response and its memory."""
 
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
@@ -108,6 +109,10 @@ class Call:
         """The object that receives this call's request messages. None before the call is routed and
         after it has ended.
         """
+        self.recheck: Callable[[Call], None] | None = None
+        """Authorizes the call again, and ends it on failure."""
+        self.is_rejected = False
+        """Whether the handler discards the request message."""
         self.kind = UNARY
         self.deadline = NEVER
         self.encoding = b""
@@ -139,14 +144,10 @@ class Call:
             self._unacknowledged_bytes += size
         elif size:
             self._acknowledge(size)
-        handler = self.handler
-        if handler is None or (self.has_request and self.kind != STREAMING):
+        if self.handler is None or (self.has_request and self.kind != STREAMING):
             return
         if is_last and self._buffer is None and self.kind == UNARY and _is_one_message(data):
-            self.has_request = True
-            if self._held_bytes:
-                self.account()
-            handler.received(data[PREFIX_BYTES:])
+            self._pass_to_handler(data[PREFIX_BYTES:])
             return
         self.received_at = self._context.now
         if self._buffer is None:
@@ -195,9 +196,7 @@ class Call:
         while self.handler is not None and not self._is_paused:
             end = _end_of_message(buffer)
             if end <= len(buffer):
-                message = self._take_message(buffer, end)
-                self.has_request = True
-                self.handler.received(message)
+                self._pass_to_handler(self._take_message(buffer, end))
             elif self.is_half_closed:
                 if buffer:
                     raise _truncated()
@@ -223,11 +222,22 @@ class Call:
         if end > len(buffer):
             raise _truncated()
         message = bytes(buffer) if self.kind == PLAIN else self._take_message(buffer, end)
-        self._buffer, self.has_request = None, True
-        self.handler.received(message)
+        self._buffer = None
+        self._pass_to_handler(message)
+
+    def _pass_to_handler(self, message: bytes) -> None:
+        # A call holds memory if its message did not arrive together with its headers.
+        is_late = self._held_bytes > 0 and not self.has_request
+        self.has_request = True
+        if is_late:
+            self.account()
+            if self.recheck is not None:
+                self.recheck(self)
+        if self.handler is not None:
+            self.handler.received(message)
 
     def _take_message(self, buffer: bytearray, end: int) -> bytes:
-        is_compressed = buffer[0]
+        is_compressed = buffer[0] != 0 and not self.is_rejected
         message = bytes(memoryview(buffer)[PREFIX_BYTES:end])
         del buffer[:end]
         return self._context.requests.inflate(message, self.encoding) if is_compressed else message

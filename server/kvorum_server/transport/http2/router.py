@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, TypeAlias
 
 from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error, ErrorCode
@@ -59,6 +60,7 @@ class Authorization:
     open_call: OpenCall
     kind: int
     pinned_bytes: int
+    recheck: Callable[[Call], None]
 
 
 class Rejection:
@@ -148,7 +150,7 @@ class Router:
             call.deadline = call.received_at + parse_timeout(timeout)
         call.encoding = headers.get(b"grpc-encoding", b"")
         call.kind, call.pinned_bytes = authorization.kind, authorization.pinned_bytes
-        call.handler = authorization.open_call(call)
+        call.handler, call.recheck = authorization.open_call(call), authorization.recheck
         if call.pinned_bytes:
             call.account()
 
@@ -178,16 +180,27 @@ class Router:
             explain = None if reason else method.explain
             ending = None if explain is None else explain(error, caller)
             call.kind, call.handler = method.kind, Rejection(call, error, ending)
+            call.is_rejected = True
             return None
         connection.served(name)
         required = requirement_of(name)
         pinned_bytes = CALL_OVERHEAD_BYTES if required is NoLogin.PUBLIC else 0
-        authorization = Authorization(method.bind(caller), method.kind, pinned_bytes)
+        recheck = partial(self._recheck, method, name, caller, self._accounts_version)
+        authorization = Authorization(method.bind(caller), method.kind, pinned_bytes, recheck)
         if not isinstance(required, str):  # the use of a capability is audited for each call
             if len(self._authorizations) >= AUTHORIZATIONS_MAX:
                 self._authorizations.clear()
             self._authorizations[key] = authorization
         return authorization
+
+    def _recheck(
+        self, method: Method, name: str, caller: RemoteCaller, version: object, call: Call
+    ) -> None:
+        """End `call` if `caller` has lost its access since the accounts had `version`."""
+        error = None if version == self._accounts_version else self._authorize(name, caller, True)
+        if error is not None:
+            ending = None if method.explain is None else method.explain(error, caller)
+            Rejection(call, error, ending).half_closed()
 
 
 def _reject_headers(call: Call, size: int, is_grpc: bool) -> None:
