@@ -518,11 +518,13 @@ async def test_revoked_permission_cancels_only_its_watch(guarded: GuardedCluster
 
 
 @contextlib.asynccontextmanager
-async def tls_node(directory: Path) -> AsyncIterator[tuple[Any, AsyncClient, EtcdStub]]:
+async def tls_node(
+    directory: Path, **options: Any
+) -> AsyncIterator[tuple[Any, AsyncClient, EtcdStub]]:
     """Yield an in-process node with TLS and the user ``root``, and a client of each API."""
     authority = Authority(directory / "certificates")
     files, root = authority.node("n1"), authority.user("root")
-    options = {"tls_certificate": files.certificate, "tls_key": files.key, "tls_ca": files.ca}
+    options |= {"tls_certificate": files.certificate, "tls_key": files.key, "tls_ca": files.ca}
     async with (
         local_node(directory / "n1", tls_client_certificates="optional", **options) as node,
         AsyncClient(node.config.listen, tls=TLS(root.ca, root.certificate, root.key)) as kv,

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import ssl
 import struct
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
@@ -260,12 +261,18 @@ class SocketClient(RawClient, asyncio.Protocol):
 
 @contextlib.asynccontextmanager
 async def connected(
-    address: str, *, window: int = WINDOW_MAX, connection_window: int = WINDOW_MAX
+    address: str, *, window: int = WINDOW_MAX, connection_window: int = WINDOW_MAX, ca: str = ""
 ) -> AsyncIterator[SocketClient]:
-    """Yield a client that has exchanged its settings with the node at `address`."""
+    """Yield a client that has exchanged its settings with the node at `address`.
+
+    With `ca`, connect with TLS.
+    """
+    context = ssl.create_default_context(cafile=ca) if ca else None
+    if context:
+        context.set_alpn_protocols(["h2"])
     host, _, port = address.rpartition(":")
     client = SocketClient(window=window, connection_window=connection_window)
-    await asyncio.get_running_loop().create_connection(lambda: client, host, int(port))
+    await asyncio.get_running_loop().create_connection(lambda: client, host, int(port), ssl=context)
     try:
         await client.round_trip()
         yield client

@@ -127,7 +127,7 @@ class Dashboard:
             name, password = str(given["user"]), str(given["password"])
             (name + password).encode()  # JSON allows lone surrogates, which are not valid text
         except BodyTooLarge:
-            raise_http_error(413, f"a login request must have at most {LOGIN_BYTES_MAX} bytes")
+            raise_http_error(400, f"a login request must have at most {LOGIN_BYTES_MAX} bytes")
         except InvalidRequest as error:
             raise_http_error(400, str(error))
         except (ValueError, LookupError, TypeError, RecursionError):

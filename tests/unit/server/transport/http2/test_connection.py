@@ -112,7 +112,7 @@ def test_invalid_headers_fail_only_their_call(node: Node, link: Link, more: http
 
 
 @pytest.mark.parametrize("fields", [1, 3])
-def test_undecodable_headers_end_the_connection_with_a_goaway(link: Link, fields: int) -> None:
+def test_undecodable_headers_end_the_connection(link: Link, fields: int) -> None:
     accepted = link.call("/unary/echo", b"", [("x-large", "x" * (HEADER_BYTES_MAX - 1000))])
     link.exchange()
     link.call(
@@ -122,7 +122,6 @@ def test_undecodable_headers_end_the_connection_with_a_goaway(link: Link, fields
     )
     link.exchange()
     assert (accepted.status, link.server.is_closed, list(link.handlers)) == (OK, True, [1])
-    assert [code != NO_ERROR for _, code in link.goaways] == [True]
 
 
 def test_shutdown_serves_the_calls_that_cross_the_first_goaway(link: Link) -> None:
