@@ -85,7 +85,7 @@ class Listener:
         fail: Callable[[BaseException], None],
         tls: Tls | None = None,
         tls_policy: TlsPolicy | None = None,
-        authorize: Authorize = lambda method, caller: None,
+        authorize: Authorize = lambda *_: None,
     ) -> None:
         self._frames = FrameServer(
             handlers, frame_bytes_max=frame_bytes_max, spawn=self._spawn, authorize=authorize

@@ -16,6 +16,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.wire.stream import StreamBroken
+from kvorum_server.config import Config
 from kvorum_server.events import Queried
 from kvorum_server.gateway.direct_calls import TXN_RESULT_BYTES_MAX
 from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
@@ -173,10 +174,10 @@ async def test_local_stream_counts_as_a_client_until_it_is_closed(tmp_path: Path
 
 
 def test_request_with_explicit_default_values_is_accepted() -> None:
-    assert parse(api.GetRequest, b"\x0a\x01k\x10\x00") == api.GetRequest(key=b"k")
+    assert parse(api.GetRequest, b"\x0a\x01k\x10\x00", Config()) == api.GetRequest(key=b"k")
 
 
 @pytest.mark.parametrize("prefix", [b"", b"\x10\x00"])
 def test_request_with_an_unknown_field_is_rejected(prefix: bytes) -> None:
     with pytest.raises(InvalidRequest, match="fields that this node does not know"):
-        parse(api.GetRequest, prefix + b"\x0a\x01k\x78\x01")
+        parse(api.GetRequest, prefix + b"\x0a\x01k\x78\x01", Config())

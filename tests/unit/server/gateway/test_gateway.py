@@ -136,7 +136,7 @@ UNKNOWN_FIELD = b"\xf8\x07\x01"
             "",
             "call LeaseGrant, LeaseKeepAlive or LeaseRevoke instead",
         ),
-        (api.TxnRequest(success=[nested(33)]), "", "more than 32 deep"),
+        (api.TxnRequest(success=[nested(33)]), "", "transaction_depth_max (32)"),
         (api.LeaseGrantRequest(ttl_ms=-1), "", "positive number of seconds"),
     ],
 )
