@@ -9,12 +9,15 @@ import zlib
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from kvorum import InvalidRequest
 from kvorum_server.http.api_calls import PART_BYTES
 from kvorum_server.transport.http2.messages import WINDOW_BITS
 
 UNSUPPORTED_ENCODINGS = ("br", "zstd", "compress")
 """Other unknown values are ignored, because some clients send their character set there."""
+
+
+class InvalidBody(Exception):
+    """A request body cannot be decoded."""
 
 
 class BodyTooLarge(Exception):
@@ -44,13 +47,13 @@ class BodyReader:
         return bytes(body)
 
     async def read(self) -> bytes:
-        """Return the next part, or ``b""`` at the end. Raise BodyTooLarge or InvalidRequest."""
+        """Return the next part, or ``b""`` at the end. Raise BodyTooLarge or InvalidBody."""
         if self._encoding in UNSUPPORTED_ENCODINGS:
-            raise InvalidRequest(f"Content-Encoding {self._encoding!r} is not supported; use gzip")
+            raise InvalidBody(f"Content-Encoding {self._encoding!r} is not supported; use gzip")
         try:
             part = await self._decode()
         except (web.RequestPayloadError, HttpProcessingError, zlib.error):
-            raise InvalidRequest(
+            raise InvalidBody(
                 "the body does not match its Content-Encoding or Transfer-Encoding header; correct "
                 "or remove the header"
             ) from None

@@ -32,7 +32,7 @@ from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
-from kvorum_server.http.bodies import BodyReader, BodyTooLarge
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
@@ -128,7 +128,7 @@ class Dashboard:
             (name + password).encode()  # JSON allows lone surrogates, which are not valid text
         except BodyTooLarge:
             raise_http_error(400, f"a login request must have at most {LOGIN_BYTES_MAX} bytes")
-        except InvalidRequest as error:
+        except InvalidBody as error:
             raise_http_error(400, str(error))
         except (ValueError, LookupError, TypeError, RecursionError):
             raise_http_error(400, "a login request must have a user and a password")
@@ -168,7 +168,7 @@ class Dashboard:
             try:
                 async with client_for(caller_of(request)) as client:
                     body = await handler(request, client)
-            except (InvalidRequest, LimitExceeded, Compacted, FutureRevision) as error:
+            except (InvalidBody, InvalidRequest, LimitExceeded, Compacted, FutureRevision) as error:
                 raise_http_error(400, str(error))
             except Unauthenticated as error:
                 raise_http_error(401, str(error))

@@ -10,7 +10,6 @@ from typing import Final
 from aiohttp import HttpVersion11, web
 from google.protobuf.message import Message
 
-from kvorum import InvalidRequest
 from kvorum_proto.command_pb2 import Error
 from kvorum_server.etcd.errors import (
     REQUEST_TOO_LARGE,
@@ -32,7 +31,7 @@ from kvorum_server.http.api_calls import (
     HttpExchange,
     SharedBuffers,
 )
-from kvorum_server.http.bodies import BodyReader, BodyTooLarge
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Status
 
@@ -158,7 +157,7 @@ class JsonExchange(HttpExchange):
                 data = await self._body.read()
             except BodyTooLarge:
                 raise EtcdError(REQUEST_TOO_LARGE) from None
-            except InvalidRequest as error:
+            except InvalidBody as error:
                 raise invalid_json(str(error)) from None
             if not data and self._splitter.buffered_bytes:
                 raise invalid_json(

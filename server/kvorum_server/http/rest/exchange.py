@@ -7,10 +7,10 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from kvorum import Item
+from kvorum import InvalidRequest, Item
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.http.api_calls import PART_BYTES, TRANSFER_SECONDS, HttpExchange, SharedBuffers
-from kvorum_server.http.bodies import BodyReader, BodyTooLarge
+from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
 from kvorum_server.http.rest.errors import HEADERS, RestError
 
 EVENT_HEADERS = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no"}
@@ -65,6 +65,8 @@ class RestExchange(HttpExchange):
         except TimeoutError:
             reason = f"the request body did not arrive within {TRANSFER_SECONDS:g} s; send it again"
             raise RestError(HTTPStatus.REQUEST_TIMEOUT, "REQUEST_TIMEOUT", reason) from None
+        except InvalidBody as error:
+            raise InvalidRequest(str(error)) from None
         except BodyTooLarge:
             reason = f"the value exceeds {bytes_max} bytes (value_bytes_max); store a smaller value"
             raise RestError(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, "LIMIT_EXCEEDED", reason) from None
