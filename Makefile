@@ -201,6 +201,10 @@ proto-check: $(PROTO_READY) ## Compare the protobuf modules with what 'make prot
 simulate: $(INSTALLED) ## Run the simulator on SEEDS=200 seeds
 	@$(BIN)/python -m tests.simulator --seeds $(SEEDS) $(ARGS)
 
+.PHONY: hints
+hints: $(INSTALLED) ## Refresh the seed that the tests try first for each mutant (ARGS="NAME ...")
+	@$(BIN)/python -m tests.simulator.mutants.hints $(ARGS)
+
 .PHONY: chaos
 chaos: $(INSTALLED) ## Inject faults into real nodes in network namespaces; needs root (ARGS="--minutes 60 --nodes 5")
 	@$(BIN)/python -m tests.chaos $(ARGS)

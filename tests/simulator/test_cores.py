@@ -28,7 +28,7 @@ def test_regression_seed_passes(protocol: str, seed: int) -> None:
 
 @pytest.mark.parametrize("broken", MUTANTS, ids=lambda broken: broken.name)
 def test_core_mutant_is_detected(broken: CoreMutant) -> None:
-    caught = next((seed for seed in broken.seeds() if broken.run(seed).failure), None)
+    caught = broken.search()
     assert caught is not None, f"{broken.name} was not detected in {SEEDS_MAX} seeds"
     print(f"{broken.name}: seed {caught}")
     control = run_cores(caught, broken.protocol, broken.profile)

@@ -28,7 +28,7 @@ from tests.simulator.mutants import (
     transactions,
     watches,
 )
-from tests.simulator.mutants.planted import Planted, seeds_from
+from tests.simulator.mutants.planted import HINTS, Planted, seeds_from
 from tests.simulator.profiles import Profile, together
 from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.simulation import Report, run_seed
@@ -42,8 +42,6 @@ class Mutant(Planted):
     """A mutant with the profile and scenario that expose it."""
 
     profile: Profile
-    hint: int = 1
-    """The seed that last detected the mutant, which is tried first."""
     scenario: str = ""
     """The scenario that exposes a client library bug, or empty for the default workload."""
 
@@ -57,7 +55,7 @@ class Mutant(Planted):
 
     def seeds(self) -> Iterator[int]:
         """Return the seeds 1 to SEEDS_MAX. The seed that last detected this mutant comes first."""
-        return seeds_from(self.hint, SEEDS_MAX)
+        return seeds_from(HINTS["cluster"].get(self.name, 1), SEEDS_MAX)
 
     def run(
         self, seed: int, profile: Profile | None = None, *, print_lines: bool = False
@@ -79,30 +77,19 @@ MUTANTS = (
         agreement.compare_logs_by_length,
         "openraft a48a3282",
         together(profiles.half_replicated_entries, profiles.first_feature_level),
-        hint=5,
     ),
-    Mutant(
-        agreement.reuse_old_votes,
-        "Raft paper, 5.1",
-        profiles.late_votes,
-        hint=7,
-    ),
-    Mutant(agreement.count_pre_votes_as_votes, "Raft thesis, 9.6", profiles.late_votes, hint=5),
+    Mutant(agreement.reuse_old_votes, "Raft paper, 5.1", profiles.late_votes),
+    Mutant(agreement.count_pre_votes_as_votes, "Raft thesis, 9.6", profiles.late_votes),
     Mutant(agreement.abandon_leadership_transfer, "kvorum 0.1.0", profiles.rolling_restarts),
     # Logs
-    Mutant(
-        agreement.skip_previous_term_check, "Raft paper, 5.3", profiles.quick_successions, hint=2
-    ),
+    Mutant(agreement.skip_previous_term_check, "Raft paper, 5.3", profiles.quick_successions),
     Mutant(agreement.acknowledge_across_a_gap, "oxia#1239", profiles.late_messages),
-    Mutant(
-        agreement.truncate_without_conflict, "openraft 9540c904", profiles.late_messages, hint=4
-    ),
+    Mutant(agreement.truncate_without_conflict, "openraft 9540c904", profiles.late_messages),
     Mutant(agreement.truncate_below_commit, "openraft 9540c904", profiles.late_messages),
     Mutant(
         agreement.keep_a_conflicting_log_behind_a_snapshot,
         "openraft 674e78aa",
         profiles.frequent_snapshots,
-        hint=7,
     ),
     # Commit counting
     Mutant(agreement.leader_counts_itself_before_sync, "etcd#14370", profiles.power_losses),
@@ -110,23 +97,12 @@ MUTANTS = (
         agreement.commit_old_terms_by_counting,
         "canonical/raft#336",
         profiles.half_replicated_entries,
-        hint=4,
     ),
     Mutant(agreement.count_sent_as_acknowledged, "CCF#5325", profiles.late_messages),
-    Mutant(
-        agreement.commit_beyond_match_index,
-        "ongardie/raft.tla#18",
-        profiles.quick_successions,
-        hint=2,
-    ),
+    Mutant(agreement.commit_beyond_match_index, "ongardie/raft.tla#18", profiles.quick_successions),
     # Members
-    Mutant(
-        membership.skip_joint_consensus,
-        "raft-dev 2015, NuRaft#67",
-        profiles.changing_members,
-        hint=7,
-    ),
-    Mutant(membership.learners_count, "Raft thesis, 4.2.1", profiles.changing_members, hint=1),
+    Mutant(membership.skip_joint_consensus, "raft-dev 2015, NuRaft#67", profiles.changing_members),
+    Mutant(membership.learners_count, "Raft thesis, 4.2.1", profiles.changing_members),
     Mutant(
         membership.remove_voter_too_early,
         "kvorum, before 0.1",
@@ -134,19 +110,9 @@ MUTANTS = (
         scenario="counting",
     ),
     # Reads
-    Mutant(
-        agreement.read_without_a_round,
-        "etcd#741, Consul#54",
-        profiles.lingering_leaders,
-        hint=3,
-    ),
+    Mutant(agreement.read_without_a_round, "etcd#741, Consul#54", profiles.lingering_leaders),
     Mutant(agreement.read_before_an_own_commit, "etcd#7331", profiles.slow_first_commits),
-    Mutant(
-        agreement.reuse_read_rounds,
-        "etcd#20418, tsoracle#224",
-        profiles.lingering_leaders,
-        hint=3,
-    ),
+    Mutant(agreement.reuse_read_rounds, "etcd#20418, tsoracle#224", profiles.lingering_leaders),
     # Multi-Paxos
     Mutant(
         paxos.forget_the_promise,
@@ -162,25 +128,21 @@ MUTANTS = (
         paxos.compare_accepted_logs_by_length,
         "Paxos Made Simple, P2c",
         together(profiles.half_replicated_entries, profiles.paxos),
-        hint=5,
     ),
     Mutant(
         paxos.recover_only_first_batch,
         "OCons#21",
         together(profiles.half_replicated_entries, profiles.paxos),
-        hint=5,
     ),
     Mutant(
         paxos.elect_by_majority,
         "Flexible Paxos, section 4",
         together(profiles.write_quorum_of_two, profiles.paxos),
-        hint=2,
     ),
     Mutant(
         paxos.reuse_barriers,
         "etcd#20418, tsoracle#224",
         together(profiles.lingering_leaders, profiles.paxos),
-        hint=3,
     ),
     # Durability
     Mutant(state.acknowledge_before_sync, "ZOOKEEPER-4646", profiles.power_losses),
@@ -200,7 +162,7 @@ MUTANTS = (
     # Limits
     Mutant(state.keep_conflicting_limits, "kvorum 0.1.0", profiles.long_absences),
     # Apply
-    Mutant(state.write_applied_index_separately, "etcd#13766", profiles.quick_restarts, hint=2),
+    Mutant(state.write_applied_index_separately, "etcd#13766", profiles.quick_restarts),
     Mutant(state.apply_the_clock_of_the_node, "ZOOKEEPER-2832", profiles.general_swarm),
     # Sessions
     Mutant(state.retry_without_a_session, "jetcd 0.8.2, TiDB 2.1.7", profiles.lost_responses),
@@ -210,7 +172,6 @@ MUTANTS = (
         state.apply_late_duplicates,
         "FoundationDB: commit_unknown_result",
         profiles.repeated_requests,
-        hint=4,
     ),
     Mutant(
         state.ignore_request_ids,
@@ -220,21 +181,16 @@ MUTANTS = (
     ),
     # Leases
     Mutant(leases.resume_log_time_from_node_clock, "design: log time", profiles.many_leases),
-    Mutant(
-        leases.resume_log_time_from_any_leader,
-        "design: log time",
-        profiles.quiet_successions,
-        hint=4,
-    ),
+    Mutant(leases.resume_log_time_from_any_leader, "design: log time", profiles.quiet_successions),
     Mutant(leases.resume_log_time_from_last_entry, "kvorum 0.1.0", profiles.short_elections),
-    Mutant(leases.expire_renewed_lease, "etcd#15247", profiles.many_leases, hint=7),
-    Mutant(leases.propose_each_expiry_once, "design: log time", profiles.many_leases, hint=7),
+    Mutant(leases.expire_renewed_lease, "etcd#15247", profiles.many_leases),
+    Mutant(leases.propose_each_expiry_once, "design: log time", profiles.many_leases),
     # Snapshots
     Mutant(state.leave_sessions_out_of_snapshots, "etcd#14571", profiles.frequent_snapshots),
     # Watches
     Mutant(watches.skip_events_at_catch_up, "etcd#17529", profiles.many_watches),
     Mutant(watches.repeat_events_after_catch_up, "etcd#15274", profiles.many_watches),
-    Mutant(watches.deliver_uncommitted_events, "Raft paper, 5.3", profiles.many_watches, hint=3),
+    Mutant(watches.deliver_uncommitted_events, "Raft paper, 5.3", profiles.many_watches),
     # Recipes
     Mutant(
         recipes.release_reentrant_lock_early,
@@ -246,14 +202,12 @@ MUTANTS = (
         recipes.acquire_without_recheck,
         "ZooKeeper's recipe of a lock, step 5",
         profiles.working_cluster,
-        hint=2,
         scenario="lock",
     ),
     Mutant(
         recipes.acquire_with_expired_lease,
         "etcd#11456",
         profiles.working_cluster,
-        hint=2,
         scenario="lock",
     ),
     Mutant(recipes.hold_expired_lock, "etcd#10811", profiles.working_cluster, scenario="lock"),
@@ -261,22 +215,16 @@ MUTANTS = (
         recipes.ignore_suspended_time,
         "kvorum 0.1.0",
         profiles.working_cluster,
-        hint=2,
         scenario="lock",
     ),
     Mutant(
         recipes.omit_lock_loss_notification,
         "etcd#6127",
         profiles.working_cluster,
-        hint=2,
         scenario="lock",
     ),
     Mutant(
-        recipes.stay_queued_after_timeout,
-        "kazoo#732",
-        profiles.working_cluster,
-        scenario="lock",
-        hint=5,
+        recipes.stay_queued_after_timeout, "kazoo#732", profiles.working_cluster, scenario="lock"
     ),
     # Transactions
     Mutant(
@@ -284,7 +232,6 @@ MUTANTS = (
         "Eswaran and others, 1976",
         profiles.slow_responses,
         scenario="places",
-        hint=2,
     ),
     Mutant(
         transactions.read_ignoring_locks,
@@ -296,7 +243,6 @@ MUTANTS = (
         transactions.scan_ignoring_locks,
         "design: transactions",
         profiles.slow_decisions,
-        hint=2,
         scenario="lists",
     ),
     Mutant(
@@ -315,28 +261,24 @@ MUTANTS = (
         transactions.report_deleted_record_as_aborted,
         "kvorum 0.1.0",
         profiles.slow_commit_points,
-        hint=3,
         scenario="accounts",
     ),
     Mutant(
         transactions.write_over_locks,
         "design: transactions",
         profiles.slow_decisions,
-        hint=6,
         scenario="lists",
     ),
     Mutant(
         transactions.skip_primary_validation,
         "design: transactions",
         profiles.slow_decisions,
-        hint=2,
         scenario="lists",
     ),
     Mutant(
         transactions.skip_read_only_validation,
         "design: transactions",
         profiles.slow_decisions,
-        hint=2,
         scenario="accounts",
     ),
     # The gRPC gateway
@@ -344,35 +286,30 @@ MUTANTS = (
         gateway.retry_grpc_write_without_session,
         "Raft thesis, 6.3",
         profiles.quick_successions,
-        hint=2,
         scenario="grpc",
     ),
     Mutant(
         gateway.report_unknown_outcome_as_unavailable,
         "design: the gRPC server",
         profiles.slow_commit_points,
-        hint=3,
         scenario="grpc",
     ),
     Mutant(
         gateway.serve_grpc_get_as_stale,
         "etcd#741",
         profiles.isolated_leaders,
-        hint=3,
         scenario="grpc",
     ),
     Mutant(
         gateway.repeat_events_after_reattach,
         "design: the gRPC server",
         profiles.working_cluster,
-        hint=3,
         scenario="grpc",
     ),
     Mutant(
         gateway.keep_share_of_failed_call,
         "design: the gRPC server",
         profiles.working_cluster,
-        hint=3,
         scenario="grpc",
     ),
     # Starvation
@@ -392,7 +329,6 @@ MUTANTS = (
         starvation.discard_slow_responses,
         "kvorum 0.2.0",
         profiles.global_network,
-        hint=2,
         scenario="upkeep under load",
     ),
     Mutant(
@@ -411,7 +347,6 @@ MUTANTS = (
         starvation.retry_without_priority,
         "kvorum 0.2.0",
         profiles.regional_network,
-        hint=2,
         scenario="contention under load",
     ),
     Mutant(

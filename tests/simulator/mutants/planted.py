@@ -1,11 +1,17 @@
 """The base class shared by cluster mutants and consensus core mutants."""
 
+import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 
 Plant = Callable[[pytest.MonkeyPatch], None]
+
+HINTS_FILE = Path(__file__).with_name("hints.json")
+HINTS: dict[str, dict[str, int]] = json.loads(HINTS_FILE.read_text())
+"""The seed that last detected each "cluster" and "core" mutant. ``make hints`` refreshes them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,4 +111,4 @@ def test_every_mutant_has_valid_metadata() -> None:
         assert each.seen_in
         assert profile(each.profile.__name__).__name__ == each.profile.__name__
         assert not each.scenario or each.scenario in SCENARIOS
-        assert 1 <= each.hint <= SEEDS_MAX
+        assert sorted(each.seeds()) == list(range(1, SEEDS_MAX + 1))
