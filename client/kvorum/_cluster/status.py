@@ -243,20 +243,26 @@ async def compare_states(
     """Maps each Raft group to its leader's (term, last log index) at the time when this function
     asked that leader to compare the data of the group's replicas.
     """
+    requested: set[tuple[int, int, int]] = set()
+    """The group, term and index of the latest result at each request that a leader received."""
     found: dict[int, StateComparison] = {}
     while True:
         status = await cluster_status(dial, endpoints, timeout, cluster_id)
         leaders = _leaders(status)
-        to_query = set()
+        to_query: dict[str, set[tuple[int, int, int]]] = {}
         for group, (endpoint, name, replica) in leaders.items():
             term, log_end = queried.get(group, (0, 0))
             if term != replica.term:
                 queried[group] = (replica.term, replica.log_last)
-                to_query.add(endpoint)
             elif group not in found and _finding_index(replica) > log_end:
                 found[group] = _comparison(name, replica)
-        for endpoint in to_query:
-            await _request_comparison(dial, endpoint, timeout)
+            # A check that was already in the log absorbs the request, so its result causes a retry.
+            attempt = (group, replica.term, _finding_index(replica))
+            if group not in found and attempt not in requested:
+                to_query.setdefault(endpoint, set()).add(attempt)
+        for endpoint, attempts in to_query.items():
+            if await _request_comparison(dial, endpoint, timeout):
+                requested |= attempts
         groups = {replica.group for node in status.nodes for replica in node.groups}
         if groups and groups <= found.keys():
             return tuple(found[group] for group in sorted(groups))
@@ -270,10 +276,10 @@ async def compare_states(
         await asyncio.sleep(COMPARE_POLL_SECONDS)
 
 
-async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None:
+async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> bool:
     """Request that the leader at `endpoint` check whether its replicas store identical data.
 
-    Do nothing if the leader is unreachable. The caller then tries the next leader.
+    Return False if the leader is unreachable.
     """
     payload = wire.CompareRequest().SerializeToString()
     try:
@@ -282,6 +288,8 @@ async def _request_comparison(dial: Dial, endpoint: str, timeout: float) -> None
         error = failure_of(broken, "")
         if not isinstance(error, Unavailable):
             raise error from None
+        return False
+    return True
 
 
 def _finding_index(replica: GroupStatus) -> int:
