@@ -43,14 +43,13 @@ MAY_SKIP = {
     "tests/integration/dig.py",
     "tests/integration/grpc_clients.py",
     "tests/integration/http2_proxy.py",
-    "tests/integration/load_generators.py",
     "tests/integration/node_js.py",
     "tests/integration/released.py",
     "tests/kit/programs.py",
 }
 """The files that may skip a test. Each has one reason: network namespaces are not permitted;
-Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd,
-h2load, Go or a client of etcd is missing; or the clone lacks the commit of the previous release.
+Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd
+or a client of etcd is missing; or the clone lacks the commit of the previous release.
 """
 
 ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
