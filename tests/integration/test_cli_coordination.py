@@ -3,7 +3,6 @@
 import asyncio
 import re
 import signal
-import time
 from pathlib import Path
 
 import pytest
@@ -220,23 +219,33 @@ def test_elect_again_fails_if_the_cluster_was_never_reachable(
     assert "connection refused" in unreachable(*arguments, code=Exit.UNAVAILABLE)
 
 
-async def test_locked_command_survives_failover_but_stops_on_an_outage(tmp_path: Path) -> None:
+async def test_locked_command_survives_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
-        script = "trap 'echo term' TERM; echo begun; while :; do sleep 0.01; done"
-        arguments = ("lock", "nightly", "--ttl", "4", "--", "sh", "-c", script)
+        done = tmp_path / "done"
+        script = f"echo begun; until [ -e '{done}' ]; do sleep 0.01; done"
+        arguments = ("lock", "nightly", "--ttl", "120", "--timeout", "30", "--", "sh", "-c", script)
         with started(cluster.endpoints, *arguments) as holder:
             assert await asyncio.to_thread(line_of, holder) == "begun"
             (await cluster.leader()).kill()
             await cluster.ready()
             assert holder.poll() is None
+            done.touch()
+            assert await asyncio.to_thread(holder.wait, WAIT_TIMEOUT_SECONDS) == 0
+
+
+async def test_locked_command_stops_on_an_outage_without_waiting_for_the_timeout(
+    tmp_path: Path,
+) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        script = "trap 'echo term' TERM; echo begun; while :; do sleep 0.01; done"
+        arguments = ("lock", "nightly", "--ttl", "4", "--timeout", "600", "--", "sh", "-c", script)
+        with started(cluster.endpoints, *arguments) as holder:
+            assert await asyncio.to_thread(line_of, holder) == "begun"
             for node in cluster.nodes:
-                if node.running:
-                    node.signal(signal.SIGSTOP)
-            began = time.monotonic()
-            assert await asyncio.to_thread(line_of, holder) == "term"
+                node.signal(signal.SIGSTOP)
             assert await asyncio.to_thread(holder.wait, WAIT_TIMEOUT_SECONDS) == Exit.LOST
+            assert line_of(holder) == "term"
             assert holder.stderr is not None
             assert holder.stderr.readline() == (
                 "kvorum: the lock 'nightly' could not be renewed: the command is stopped\n"
             )
-            assert time.monotonic() - began < WAIT_TIMEOUT_SECONDS / 2

@@ -13,6 +13,7 @@ from kvorum import AsyncClient, Client, LockLost, Participant
 from kvorum._recipes.election import Election
 from kvorum._recipes.party import Party
 from tests.kit.cluster import (
+    LONG_TTL,
     Cluster,
     Program,
     eventually,
@@ -116,7 +117,7 @@ async def test_deposed_leader_cannot_proclaim(kv: AsyncClient) -> None:
 
 async def test_a_leadership_survives_the_nodes_that_granted_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
-        election = kv.election("scheduler", ttl=2 * TTL)
+        election = kv.election("scheduler", ttl=LONG_TTL)
         async with election.campaign("first") as leadership:
             leaders = election.observe()
             assert value_of(await anext(leaders)) == "first"

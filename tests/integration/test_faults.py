@@ -201,7 +201,13 @@ async def test_paused_leader_serves_no_stale_reads(
     async with running_cluster(tmp_path) as cluster, load(cluster, history):
         paused = await cluster.leader()
         paused.signal(signal.SIGSTOP)
-        await asyncio.sleep(3.0)
+        # Responses that were already sent account for at most one operation per client.
+        target = history.acknowledged + CLIENTS + 200
+
+        async def is_replaced() -> bool:
+            return history.acknowledged >= target
+
+        await eventually(is_replaced, "a new leader serves the clients")
         paused.signal(signal.SIGCONT)
         await cluster.caught_up()
     history.check()

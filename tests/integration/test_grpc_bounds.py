@@ -161,6 +161,8 @@ async def test_large_requests_of_endless_calls_are_bounded(tmp_path: Path) -> No
         clients = await harness.connect(4)
         for client in clients * 50:
             await upload(client, client.start(HEALTH_WATCH), message(unknown_field), end=True)
+        for client in clients:
+            await client.round_trip()  # the last upload may have evicted another client's call
         running = [response for response in responses_of(clients) if not response.is_over]
         assert 0 < len(running) <= REQUEST_BYTES_MAX // len(unknown_field)
 

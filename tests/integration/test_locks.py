@@ -24,7 +24,7 @@ from kvorum._recipes.lock import BlockingLock, Lock
 from kvorum._recipes.recipe import recipe_prefix
 from kvorum._recipes.wait_queue import WaitQueue
 from kvorum_proto.clock import boot_time
-from tests.kit.cluster import UNREACHABLE, Cluster, eventually, running_cluster
+from tests.kit.cluster import LONG_TTL, UNREACHABLE, Cluster, eventually, running_cluster
 
 TTL = 1.5
 
@@ -111,9 +111,9 @@ async def test_the_lock_of_a_dead_process_is_free_after_its_ttl(
 
 async def test_lock_survives_leader_failover(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster, cluster.client() as kv:
-        async with kv.lock("nightly", ttl=TTL) as lock:
+        async with kv.lock("nightly", ttl=LONG_TTL) as lock:
             token = lock.token
-            waiter = asyncio.create_task(kv.lock("nightly", ttl=TTL).acquire())
+            waiter = asyncio.create_task(kv.lock("nightly", ttl=LONG_TTL).acquire())
             (await cluster.leader()).kill()
             await kv.put("written", "by the holder")
             assert lock.held

@@ -175,7 +175,8 @@ async def test_advertised_address_may_differ_from_the_listen_address(tmp_path: P
             await eventually(has_applied, "n2 has applied the catalog's entries")
             await client.move_member("n2", second.address)
             # The move persists although the node's reports still carry its startup options.
-            await asyncio.sleep(3 * REPORT_TICKS * Config().tick_ms / 1000)
+            await cluster.log_time_passes(3 * REPORT_TICKS * Config().tick_ms / 1000)
+            await cluster.caught_up(CATALOG_GROUP)
             assert await address() == second.address
     finally:
         cluster.end()

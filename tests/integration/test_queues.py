@@ -168,31 +168,6 @@ async def test_consumer_that_loses_its_job_raises_lease_lost(tmp_path: Path) -> 
         assert await queue.size() == 0
 
 
-async def test_take_never_returns_a_job_that_is_already_lost(tmp_path: Path) -> None:
-    """The node is down for longer than the TTL, so the waiting consumer gives up its lease.
-
-    The restarted node still has that lease, but ``take`` must not return a job held under it.
-    """
-
-    async with running_cluster(tmp_path, count=1) as cluster, cluster.client() as kv:
-        queue = kv.queue("away", ttl=TTL)
-
-        async def work() -> int:
-            async with queue.take() as job:
-                assert job.remaining > 0
-                assert not job.lost.is_set()
-                return job.deliveries
-
-        working = asyncio.create_task(work())
-        await asyncio.sleep(0.3)
-        cluster.nodes[0].kill()
-        await asyncio.sleep(1.5 * TTL)
-        cluster.start()
-        await queue.put("to: ada")
-        assert await working > 0
-        assert await queue.size() == 0
-
-
 async def test_job_with_a_revoked_lease_stays_in_the_queue(
     kv: AsyncClient,
 ) -> None:

@@ -5,7 +5,6 @@ import re
 import shutil
 import signal
 import socket
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -33,6 +32,9 @@ from tests.kit.cluster import (
     running_cluster,
 )
 from tests.kit.fork_server import SERVER
+
+LONG_GRACE = ("--shutdown-grace-ms", "10min")
+"""A node that waited for the end of this grace period would exceed the tests' timeouts."""
 
 SEGMENT_BYTES = 8192
 
@@ -166,14 +168,12 @@ def template_cluster(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
 
     (node,) = cluster.nodes
     try:
-        cluster.start()
+        node.start(*LONG_GRACE)
         with Client(cluster.endpoints, timeout=WAIT_TIMEOUT_SECONDS) as client:
             for number in range(40):
                 client.put(f"key {number}", b"v" * 1000)
-        began = time.monotonic()
         node.signal(signal.SIGTERM)
         assert node.wait() == 0
-        assert time.monotonic() - began < 5
     finally:
         cluster.end()
     return cluster
@@ -397,7 +397,7 @@ async def test_emptied_member_and_member_of_another_cluster_are_rejected(
 ) -> None:
     """Also checks that a leader hands over on SIGTERM and that no acknowledged write is lost."""
 
-    async with running_cluster(tmp_path) as cluster, cluster.client() as client:
+    async with running_cluster(tmp_path, options=LONG_GRACE) as cluster, cluster.client() as client:
         await client.put("before", "1")
         leader = await cluster.leader()
         lost = next(node for node in cluster.nodes if node is not leader)
@@ -461,12 +461,10 @@ def bootstrap_alone(node: NodeProcess, cluster: Cluster, directory: Path) -> Non
 
 
 async def hand_over(cluster: Cluster) -> None:
-    """Stop the leader with SIGTERM; assert that it exits within 5 s and that writes continue."""
+    """Stop the leader with SIGTERM; assert that it exits and that writes continue."""
     leader = await cluster.leader()
     leader.signal(signal.SIGTERM)
-    began = time.monotonic()
     assert await asyncio.to_thread(leader.wait) == 0
-    assert time.monotonic() - began < 5
     async with cluster.client() as client:
         await client.put("after", "3")
     assert "Traceback" not in leader.log

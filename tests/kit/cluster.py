@@ -23,7 +23,10 @@ from kvorum.testing import _ports
 from tests.kit.fork_server import SERVER, Forked, ForkServer
 
 WAIT_TIMEOUT_SECONDS = 30.0
+LONG_TTL = 120.0
+"""The TTL of a lease that must outlast a failover on a stalled machine."""
 POLL_SECONDS = 0.02
+RESERVATIONS_MAX = 16
 PORT_SHARES_MAX = 32
 CONSECUTIVE_PORTS_MAX = 100
 
@@ -72,9 +75,20 @@ class Location:
     launcher: tuple[str, ...] = ()
 
 
+_reservations: list[contextlib.ExitStack] = []
+
+
 def loopback(count: int) -> list[Location]:
-    """Return `count` locations on free loopback ports."""
-    return [Location(f"127.0.0.1:{port}") for port in free_ports(count)]
+    """Return `count` locations on free loopback ports.
+
+    The ports of the latest calls stay reserved, so that a concurrent test run cannot choose the
+    port of a node that is not listening yet.
+    """
+    if len(_reservations) == RESERVATIONS_MAX:
+        _reservations.pop(0).close()
+    _reservations.append(contextlib.ExitStack())
+    ports = _ports.reserve_ports(count, _reservations[-1])
+    return [Location(f"127.0.0.1:{port}") for port in ports]
 
 
 def python_path(modules: Path | None = None) -> str:
@@ -280,6 +294,21 @@ class Cluster:
         if status is None:
             return 0
         return next((one.applied for one in status.groups if one.group == group), 0)
+
+    async def log_time_passes(self, seconds: float) -> None:
+        """Wait until the log time of partition 1 has advanced by `seconds`."""
+
+        async def log_time() -> float:
+            await kv.put("clock", "ticks")
+            status = await kv.status((await self.leader()).address)
+            return max(group.log_time_ms for group in status.groups if group.group == 1) / 1000
+
+        async def has_passed() -> bool:
+            return await log_time() - begin >= seconds
+
+        async with self.client() as kv:
+            begin = await log_time()
+            await eventually(has_passed, f"log time has advanced by {seconds} s")
 
     async def caught_up(self, group: int = 1) -> None:
         """Wait until every node has applied as much of the log of `group` as its leader has now."""

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -246,7 +245,6 @@ def test_holder_identity_names_user_host_and_pid() -> None:
 def test_unreachable_cluster_fails_with_one_line_within_timeout(
     subcommand: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    started = time.monotonic()
     line = line_of(
         capsys,
         *subcommand.split(),
@@ -256,8 +254,7 @@ def test_unreachable_cluster_fails_with_one_line_within_timeout(
         "0.6",
         code=Exit.UNAVAILABLE,
     )
-    assert time.monotonic() - started < 5
-    assert f"{UNREACHABLE} connection refused" in line
+    assert f"within 0.6 s: {UNREACHABLE} connection refused" in line
 
 
 def test_unreachable_cluster_error_has_one_remedy(

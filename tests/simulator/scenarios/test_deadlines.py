@@ -1,0 +1,169 @@
+"""Time limits with the default options, in simulated time.
+
+The integration tests cover the same behaviour with real processes, but assert no durations.
+"""
+
+import asyncio
+
+import pytest
+
+from kvorum import LockLost, Unavailable
+from kvorum_server.config import Config
+from kvorum_server.discovery.members import view_of
+from tests.simulator.scenarios.process_cluster import quiet_cluster
+
+TTL = 1.5
+
+
+@pytest.fixture(params=[1, 2, 3], ids="seed {}".format)
+def setup(request):
+    with quiet_cluster(seed=request.param, nodes=3, config=Config()) as setup:
+        yield setup
+
+
+def run(setup, program):
+    """Run ``program(kv)`` with a connected client."""
+
+    async def connect(process):
+        async with process.client(timeout=30) as kv:
+            await kv.put("ready", "yes")
+            await program(kv)
+
+    setup.enter(connect).start()
+    setup.finish()
+
+
+def leader_of(setup):
+    return next(node for node in setup.cluster.nodes if node.manager.replicas[1].is_leader)
+
+
+def crash(setup, *nodes):
+    for node in nodes:
+        node.crash(power_loss=False)
+    setup.cluster.links_changed()
+
+
+def restart(setup, *nodes):
+    for node in nodes:
+        node.start()
+    setup.cluster.links_changed()
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+def test_lease_lock_and_leadership_with_short_ttl_survive_leader_crash(setup):
+    async def program(kv):
+        async with (
+            kv.lease(ttl=TTL) as lease,
+            kv.election("scheduler", ttl=TTL).campaign("first") as leadership,
+        ):
+            await kv.put("service", "here", lease=lease)
+            second = kv.lock("nightly", ttl=TTL)
+            async with kv.lock("nightly", ttl=TTL) as lock:
+                token, waiter = lock.token, asyncio.create_task(second.acquire())
+                crash(setup, leader := leader_of(setup))
+                await asyncio.sleep(3 * TTL)
+                assert not any(held.lost.is_set() for held in (lease, leadership, lock))
+                assert not waiter.done()
+                assert await kv.get("service") is not None
+            assert await waiter > token
+            await second.release()
+        restart(setup, leader)
+
+    run(setup, program)
+
+
+def test_lock_holder_is_interrupted_within_the_ttl_of_an_outage(setup):
+    async def program(kv):
+        began = []
+
+        async def hold():
+            async with kv.lock("nightly", ttl=4, cancel_on_loss=True):
+                began.append(now())
+                for node in setup.cluster.nodes:
+                    node.pause()
+                await asyncio.Event().wait()
+
+        with pytest.raises(LockLost):
+            await hold()
+        assert now() - began[0] <= 4
+        for node in setup.cluster.nodes:
+            node.resume()
+
+    run(setup, program)
+
+
+def test_take_never_returns_a_job_that_is_already_lost(setup):
+    """The consumer gives up its lease during the outage, although the restarted nodes keep it."""
+
+    async def program(kv):
+        queue = kv.queue("away", ttl=TTL)
+
+        async def work():
+            async with queue.take() as job:
+                assert job.remaining > 0
+                assert not job.lost.is_set()
+                return job.deliveries
+
+        working = asyncio.create_task(work())
+        await asyncio.sleep(0.3)
+        crash(setup, *setup.cluster.nodes)
+        await asyncio.sleep(1.5 * TTL)
+        restart(setup, *setup.cluster.nodes)
+        await queue.put("to: ada")
+        assert await working > 0
+        assert await queue.size() == 0
+
+    run(setup, program)
+
+
+def test_crashed_leader_leaves_dns_within_two_seconds(setup):
+    def published(node):
+        return {one.name for one in view_of(node.manager).nodes if one.is_healthy}
+
+    async def program(kv):
+        await asyncio.sleep(1)
+        leader = leader_of(setup)
+        others = [node for node in setup.cluster.nodes if node is not leader]
+        assert all(leader.name in published(node) for node in others)
+        crash(setup, leader)
+        await asyncio.sleep(2)
+        assert all(published(node) == {one.name for one in others} for node in others)
+        restart(setup, leader)
+
+    run(setup, program)
+
+
+def test_stopping_leader_can_exit_within_one_second(setup):
+    async def program(kv):
+        leader = leader_of(setup)
+        leader.stop()
+        await asyncio.sleep(1)
+        assert not leader.manager.leads
+        assert leader.manager.has_saved_log_time
+        assert leader_of(setup) is not leader
+
+    run(setup, program)
+
+
+def test_calls_to_unreachable_cluster_fail_at_their_timeout(setup):
+    async def program(process):
+        crash(setup, *setup.cluster.nodes)
+        async with process.client(timeout=0.6) as kv:
+            for call in (
+                lambda: kv.get("x"),
+                lambda: kv.put("x", "1"),
+                lambda: anext(aiter(kv.scan())),
+                lambda: kv.increment("x"),
+                kv.members,
+            ):
+                began = now()
+                with pytest.raises(Unavailable):
+                    await call()
+                assert now() - began == pytest.approx(0.6, abs=0.1)
+        restart(setup, *setup.cluster.nodes)
+
+    setup.enter(program).start()
+    setup.finish()
