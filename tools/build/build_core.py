@@ -61,6 +61,12 @@ installed, and reject the server's calls to newer functions.
 """
 COMPILERS_MAX = 8
 """The maximum number of parallel compilers; each uses a few hundred megabytes."""
+PROGRESS_FILES = 10
+
+
+def _report(progress: str) -> None:
+    # One write, because the compiler threads print too.
+    print(f"\nprogress: {progress}\n", end="")
 
 
 def main() -> None:
@@ -76,7 +82,14 @@ def main() -> None:
             compile_files = self.compiler.compile
 
             def compile_each(files: list[str], **options: Any) -> list[str]:
-                return list(pool.map(lambda file: compile_files([file], **options)[0], files))
+                objects: list[str] = []
+                for done in pool.map(lambda file: compile_files([file], **options), files):
+                    objects += done
+                    if len(objects) % PROGRESS_FILES == 0:
+                        _report(f"compiled {len(objects)} of {len(files)} C files")
+                if len(files) > 1:
+                    _report("linking the modules")
+                return objects
 
             self.compiler.compile = compile_each
             with ThreadPoolExecutor(min(COMPILERS_MAX, os.cpu_count() or 1)) as pool:
@@ -85,6 +98,7 @@ def main() -> None:
     paths = [Path(f"kvorum_server/{module}.py") for module in MODULES]
     config = Path("mypy.ini")
     config.write_text(MYPY_CONFIG, encoding="utf-8")
+    _report(f"translating {len(paths)} modules to C")
     # Compiled code spends most of its time in CPython, so -O2 would only slow down the build.
     extensions = mypycify(
         [f"--config-file={config}", *map(str, paths)],

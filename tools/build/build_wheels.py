@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 DIST = ROOT / "dist"
 PORTS = range(21_000, 32_000)
 """Below the range of ephemeral ports."""
-VERSIONS = ("3.11", "3.12", "3.13")
+VERSIONS = ("3.11", "3.12", "3.13", "3.14")
 MANAGED = (".pyenv/versions", ".local/share/uv/python")
 HAS_VENV = "import ensurepip, sys, venv; print(*sys.version_info[:2], sep='.')"
 IS_COMPILED = "from kvorum_server.compilation import is_compiled; assert is_compiled()"
@@ -120,7 +120,7 @@ def main() -> None:
         if python is None:
             missing.append(version)
             continue
-        print(f"Python {version}: compiling takes a minute or two ...", flush=True)
+        print(f"Python {version}: compiling takes a few minutes ...", flush=True)
         with tempfile.TemporaryDirectory(prefix="kvorum-wheels-") as directory:
             wheel = build(python, Path(directory))
             smoke_test(python, wheel, Path(directory))

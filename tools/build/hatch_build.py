@@ -23,6 +23,8 @@ TOOLS = ("mypy", "setuptools", "types-protobuf")
 """The build dependencies, pinned to the tested versions in requirements/dev.txt."""
 MACHINES = ("x86_64", "aarch64", "arm64")
 """The architectures for which mypy's dependencies have wheels; elsewhere pip would fail."""
+PROGRESS = "progress: "
+"""The prefix of the progress lines that ``build_core.py`` prints."""
 
 
 class CannotCompile(Exception):
@@ -50,7 +52,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
         self._build_directory = Path(tempfile.mkdtemp(prefix="kvorum-build-"))
         try:
             _try_compiler()
-            self.app.display_info("Compiling the core of the node: a minute or two ...")
+            self.app.display_info("Compiling the core of the node (about three CPU minutes) ...")
             self._compile()
         except (CannotCompile, OSError) as error:
             if _compile_mode() == "required":
@@ -68,19 +70,25 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
     def _compile(self) -> None:
         for source in SOURCES:
             shutil.copytree(Path(self.root, source), self._build_directory / Path(source).name)
-        done = subprocess.run(
-            [sys.executable, str(Path(self.root, "tools/build/build_core.py"))],
+        output = ""
+        with subprocess.Popen(
+            [sys.executable, "-u", str(Path(self.root, "tools/build/build_core.py"))],
             cwd=self._build_directory,
-            capture_output=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
             text=True,
-            check=False,
-        )
-        if done.returncode:
+        ) as compiler:
+            for line in compiler.stdout or ():
+                if line.startswith(PROGRESS):
+                    self.app.display_info(f"  {line.removeprefix(PROGRESS).rstrip()}")
+                else:
+                    output += line
+        if compiler.returncode:
             show = (
                 self.app.display_info if _compile_mode() == "required" else self.app.display_debug
             )
-            show(f"{done.stdout}{done.stderr}")
-            raise CannotCompile(f"mypyc failed with: {_last_line(done.stderr or done.stdout)}")
+            show(output)
+            raise CannotCompile(f"mypyc failed with: {_last_line(output)}")
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Delete the build directory."""

@@ -1,6 +1,6 @@
 """Tests for building the wheel when compilation is unavailable or disabled.
 
-The wheels are built by the real build backend. ``make oldest`` and ``make wheels`` build a compiled
+The wheels are built by the real build backend. ``make build`` and ``make wheels`` build a compiled
 wheel.
 """
 
@@ -104,9 +104,10 @@ def test_mypyc_failure_builds_pure_wheel(tmp_path: Path) -> None:
     broken = tmp_path / "broken/mypyc"
     broken.mkdir(parents=True)
     (broken / "__init__.py").write_text("")
-    (broken / "build.py").write_text("raise SystemExit('out of order')")
+    (broken / "build.py").write_text("def mypycify(*_, **__): raise SystemExit('out of order')")
     done = build(tmp_path, CC="true", PYTHONPATH=str(broken.parent))
     assert is_pure(tmp_path)
+    assert " modules to C\n" in done.stderr, "the progress is shown"
     assert "mypyc failed with: out of order" in done.stderr
 
 
