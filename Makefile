@@ -5,9 +5,9 @@
 #
 # `make check` never changes a tracked file; `make fix` and `make proto` do.
 
-PYTHONS       := python3.13 python3.12 python3.11 python3
+PYTHONS       ?= python3.14 python3.13 python3.12 python3.11 python3
 # grpcio-tools 1.62.3 has no wheel for Python 3.13.
-PROTO_PYTHONS := python3.12 python3.11 python3
+PROTO_PYTHONS ?= python3.12 python3.11 python3
 PIP_INSTALL   := -m pip install --quiet --disable-pip-version-check
 VENV          := .venv
 BIN           := $(VENV)/bin
@@ -32,7 +32,12 @@ NODE_SOURCES  := $(shell find server proto -type f -not -name '*.pyc')
 # The dependencies of tools/build/hatch_build.py, for a build without isolation.
 BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
 PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
+PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
+# PYTHONPATH also reaches the processes that the tests start.
+ON_COMPILED   := PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
+PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak docs/examples
 
+WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 ARGS      ?=
 CONSENSUS ?=
 SEEDS     ?= 200
@@ -84,18 +89,20 @@ $(PROTO_READY): requirements/proto.txt
 
 # Installs a compiled kvorum with the oldest version of each dependency that pyproject.toml allows. The
 # compiler and the test tools are current. The oldest grpcio has no wheel for Python 3.13.
-$(OLDEST_READY): pyproject.toml requirements/dev.txt tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
+# The core is compiled a second time only if .venv has another version of Python.
+$(OLDEST_READY): $(BUILT) $(SOURCES)
 	@$(call find_python,$(PROTO_PYTHONS),13,The oldest dependencies need a Python 3.11 or 3.12.); \
-	"$$python" -m venv $(OLDEST_VENV)
+	"$$python" -m venv --clear $(OLDEST_VENV)
 	@$(OLDEST_VENV)/bin/python -c 'import tomllib; project = tomllib.load(open("pyproject.toml", "rb")); \
 	  needs = project["project"]; print(*project["build-system"]["requires"], *needs["dependencies"], \
 	  *needs["optional-dependencies"]["server"], sep="\n")' | sed 's/>=/==/' > $(OLDEST_VENV)/oldest.txt
 	@grep -E '^(hypothesis|pytest|pytest-asyncio|pytest-timeout|mypy|setuptools|types-protobuf)==' \
 	  requirements/dev.txt >> $(OLDEST_VENV)/oldest.txt
 	@$(OLDEST_VENV)/bin/python $(PIP_INSTALL) -r $(OLDEST_VENV)/oldest.txt
-	@echo "Compiling kvorum into $(OLDEST_VENV): a minute or two ..."
-	@KVORUM_COMPILE=required $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation \
-	  --force-reinstall .
+	@site=$$(echo $(OLDEST_VENV)/lib/python3*/site-packages); \
+	if test -d $(VENV)/$${site#*/}; then mode=0; else mode=required; echo "Compiling kvorum into $(OLDEST_VENV) ..."; fi; \
+	KVORUM_COMPILE=$$mode $(OLDEST_VENV)/bin/python $(PIP_INSTALL) --no-deps --no-build-isolation --force-reinstall . && \
+	if test $$mode = 0; then cp -R $(COMPILED)/* $$site; fi
 	@$(OLDEST_VENV)/bin/python -m pip uninstall --quiet --yes mypy librt
 	@$(OLDEST_VENV)/bin/python -c 'from kvorum_server.compilation import is_compiled; assert is_compiled()'
 	@touch $@
@@ -105,7 +112,7 @@ $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
 	"$$python" -m venv $(BENCH_VENV)
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
-	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a minute or two ..."
+	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a few minutes ..."
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
 	@touch $@
 
@@ -147,18 +154,32 @@ test: $(INSTALLED) ## Run the quick tests, about five minutes on two cores (ARGS
 
 .PHONY: test-all
 test-all: $(INSTALLED) ## Run all tests, including real clusters, scenarios and mutants (ARGS="-m slow" ...)
-	@$(BIN)/pytest --numprocesses auto --dist loadfile $(ARGS)
+	@$(PYTEST) --numprocesses auto $(ARGS)
+
+.PHONY: simulations
+simulations: $(INSTALLED) ## Run the slow tests that start no cluster: mutants, scenarios and long unit tests
+	@$(PYTEST) --numprocesses auto -m slow $(addprefix --ignore ,$(PROCESS_TESTS)) $(ARGS)
+
+# These tests wait much of the time, so they get more workers than there are cores.
+.PHONY: clusters
+clusters: $(INSTALLED) $(BUILT) ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
+	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) $(ARGS)
+
+.PHONY: install
+install: $(INSTALLED) ## Install kvorum and the development tools into .venv
+
+.PHONY: build
+build: $(BUILT) ## Compile the server's core into .venv/compiled
+	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
 
 .PHONY: etcd-clients
 etcd-clients: $(ETCD_CLIENTS)/.installed ## Install Patroni and the Python clients of etcd for tests/etcd
 
 # mypyc changes the semantics of some Python constructs. The client and CLI are never compiled.
 .PHONY: compiled
-compiled: $(INSTALLED) $(BUILT) ## Run the unit, script, contract and simulator tests on the compiled core
-	@test -e $(BUILT) || { echo "The core could not be compiled; see above." >&2; exit 1; }
-	@$(BIN)/pytest --numprocesses auto --dist loadfile -m "not interpreted" \
-	  --override-ini pythonpath="$(COMPILED) ." --ignore-glob '*/test_cli*' \
-	  tests/unit tests/scripts tests/contract tests/simulator/test_simulator.py $(ARGS)
+compiled: $(INSTALLED) build ## Run the server's unit, script, contract and simulator tests on the compiled core
+	@$(ON_COMPILED) --numprocesses auto -m "not interpreted" \
+	  tests/simulator/test_simulator.py tests/unit/server tests/scripts tests/contract $(ARGS)
 
 .PHONY: oldest
 oldest: $(OLDEST_READY) ## Test a compiled kvorum with the oldest dependencies that pyproject.toml allows
@@ -227,7 +248,7 @@ bench: $(BENCH_READY) ## Run the benchmarks, with etcd and others if installed (
 	@$(BENCH_VENV)/bin/python -m bench $(ARGS)
 
 .PHONY: wheels
-wheels: $(WHEELS_READY) ## Build compiled wheels for Python 3.11 to 3.13 into dist/ and start a node from each
+wheels: $(WHEELS_READY) ## Build compiled wheels for Python 3.11 to 3.14 into dist/ and start a node from each
 	@$(WHEELS_VENV)/bin/python tools/build/build_wheels.py
 
 .PHONY: lock

@@ -13,6 +13,7 @@ kernel. Tests of a failing standard output could use ``/dev/full``, but some mac
 import asyncio
 import gc
 import os
+import re
 import signal
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
@@ -24,6 +25,7 @@ from hypothesis import settings
 from tests.chaos.disks import Disk
 from tests.chaos.permission import need_mounts
 from tests.chaos.topology import NAME_PREFIX
+from tests.kit.failure_logs import keep_logs
 
 SMALL_BYTES = 64 << 10
 
@@ -42,6 +44,17 @@ SLOW_PATHS = (
 
 Integration tests are not listed here. They are marked if they start their own nodes.
 """
+
+LONGEST_FILES = (
+    "tests/simulator/mutants/test_mutants.py",
+    "tests/integration/test_rolling_upgrade.py",
+    "tests/etcd/test_kubernetes.py",
+    "tests/etcd/test_patroni.py",
+    "tests/etcd/test_mirror.py",
+)
+"""The files that start first, so that no worker finishes long after the others."""
+
+STARTED_AT = pytest.StashKey[float]()
 
 settings.register_profile("kvorum", deadline=None)
 settings.load_profile("kvorum")
@@ -74,10 +87,29 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`."""
+    """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`.
+
+    Also move the longest files to the front.
+    """
     for item in items:
         if _is_slow(item) and not item.get_closest_marker("essential"):
             item.add_marker(pytest.mark.slow)
+    ranks = {path: rank for rank, path in enumerate(LONGEST_FILES)}
+    items.sort(key=lambda item: ranks.get(item.nodeid.partition("::")[0], len(ranks)))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the nodes' logs to the report of a failed test, and copy them to ``build/test-logs``."""
+    report = yield
+    # File times come from a coarser clock.
+    since = item.stash.setdefault(STARTED_AT, call.start - 1)
+    if report.failed:
+        target = item.config.rootpath / "build/test-logs" / re.sub(r"\W+", "-", item.nodeid)[-200:]
+        report.sections += keep_logs(item.config._tmp_path_factory.getbasetemp(), since, target)
+    return report
 
 
 def _is_slow(item: pytest.Item) -> bool:
