@@ -17,7 +17,7 @@ from kvorum import AsyncClient, Put
 from kvorum_proto import etcd_pb2 as pb
 from kvorum_server.etcd import errors
 from kvorum_server.etcd.watch_progress import NO_WATCH
-from tests.integration.released import RELEASES, build_release
+from tests.integration.released import RELEASES, installed
 from tests.integration.test_grpc_faults import (
     Network,
     cluster_behind,
@@ -57,8 +57,8 @@ async def restart(cluster: Cluster, node: NodeProcess, *options: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def release_0_2(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build_release(RELEASES[1], tmp_path_factory.mktemp("release"))
+def release_0_2() -> Path:
+    return installed(RELEASES[1])
 
 
 async def write_forever(kv: AsyncClient, prefix: bytes = b"") -> None:

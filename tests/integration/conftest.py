@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncClient
-from tests.integration.released import RELEASES, Release, build_release
+from tests.integration.released import RELEASES, Release, installed
 from tests.kit.cluster import Cluster, NodeProcess, reusable_cluster
 from tests.kit.fork_server import ForkServer
 from tests.kit.shell import Shell
@@ -59,6 +59,6 @@ def release(request: pytest.FixtureRequest) -> Release:
 
 
 @pytest.fixture(scope="module")
-def old(release: Release, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the release and return the directory of its modules."""
-    return build_release(release, tmp_path_factory.mktemp("release"))
+def old(release: Release) -> Path:
+    """Return the directory of the release's modules."""
+    return installed(release)

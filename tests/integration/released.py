@@ -1,9 +1,12 @@
 """Earlier releases, built from the Git history, to run beside the current code."""
 
+import compileall
+import fcntl
 import os
+import shutil
 import subprocess
 import sys
-import zipfile
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,31 +27,43 @@ class Release:
 RELEASES = (
     Release("0.1.0", "16ccd3826d182f2061d208918a8141cf694648e6", 1),
     Release("0.2.0", "590b530f2f8cdb78d0f10a9ed1c6a6ba74f73053", 4),
+    Release("0.3.0", "8615064fe1987199e6cef6a8e76e6079d5af1aa0", 5),
 )
 
 ROOT = Path(__file__).resolve().parents[2]
+INSTALLED = ROOT / "build" / "releases"
 
 
-def build_release(release: Release, directory: Path) -> Path:
-    """Build and unpack the wheel of `release`, and return the directory of its modules.
+def installed(release: Release) -> Path:
+    """Return the directory of the modules of `release`, which is built on first use.
 
     Skip the test if the clone lacks the commit.
     """
-    source, modules = directory / "source", directory / "modules"
-    source.mkdir()
+    modules = INSTALLED / release.commit
+    INSTALLED.mkdir(parents=True, exist_ok=True)
+    with modules.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not modules.exists():
+            unpacked = modules.with_suffix(".new")
+            with tempfile.TemporaryDirectory() as source:
+                shutil.unpack_archive(_build_wheel(release, Path(source)), unpacked, "zip")
+            compileall.compile_dir(unpacked, quiet=1)
+            unpacked.rename(modules)
+    return modules
+
+
+def _build_wheel(release: Release, source: Path) -> Path:
     archive = subprocess.run(
         ["git", "archive", release.commit], cwd=ROOT, capture_output=True, check=False
     )
     if archive.returncode:
         pytest.skip(f"{release.version} is not in this clone; run 'git fetch --unshallow'")
     subprocess.run(["tar", "-x", "-C", str(source)], input=archive.stdout, check=True)
-    command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(directory)]
+    command = [sys.executable, "-m", "hatchling", "build", "-t", "wheel"]
     interpreted = os.environ | {"KVORUM_COMPILE": "0"}
     subprocess.run(command, cwd=source, env=interpreted, check=True, capture_output=True)
-    (wheel,) = directory.glob(f"kvorum-{release.version}-*.whl")
-    with zipfile.ZipFile(wheel) as opened:
-        opened.extractall(modules)
-    return modules
+    (wheel,) = source.glob(f"dist/kvorum-{release.version}-*.whl")
+    return wheel
 
 
 async def raise_level(cluster: Cluster, level: int) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum import Malformed, PermissionDenied
 from kvorum_cli.main import run
-from tests.integration.released import RELEASES, build_release
+from tests.integration.released import RELEASES, installed
 from tests.integration.test_identity import with_certificate
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster, guarded_cluster
@@ -25,9 +25,9 @@ with kv.watch("team/a") as watch:
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def release() -> Path:
     (old,) = (one for one in RELEASES if one.version == "0.2.0")
-    return build_release(old, tmp_path_factory.mktemp("release"))
+    return installed(old)
 
 
 async def test_old_client_keeps_its_watch_when_auth_is_enabled(
@@ -40,8 +40,11 @@ async def test_old_client_keeps_its_watch_when_auth_is_enabled(
         code = OLD_WATCHER.format(files=files, timeout=WAIT_TIMEOUT_SECONDS)
         with Program(cluster, code, modules=release) as program:
             assert (await program.line()).strip() == "watching"
-            await root.enable_auth()
-            await asyncio.sleep(0.5)  # the node checks open streams at its next tick
+            async with cluster.certified("team") as team, team.watch("ready") as forbidden:
+                await root.enable_auth()
+                # This watch ends when the node has checked its open streams.
+                with pytest.raises(PermissionDenied):
+                    await anext(forbidden)
             await root.put("team/a", "after")
             assert (await program.line()).strip() == "after"
 

@@ -106,8 +106,8 @@ async def test_bootstrap_with_an_old_initial_node_uses_a_level_that_it_supports(
     try:
         cluster.start()
         await cluster.ready()
-        # The first node writes the bootstrap record, and an old one knows only level 1.
-        await wait_for_level(cluster, release.level if old_node else 1)
+        # The first node writes the bootstrap record, and before 0.3.0 it knows only level 1.
+        await wait_for_level(cluster, release.level if old_node or release.level >= 5 else 1)
         await lead_once(cluster, cluster.nodes[old_node])
         await check_replicas_agree(cluster)
     finally:
@@ -115,7 +115,7 @@ async def test_bootstrap_with_an_old_initial_node_uses_a_level_that_it_supports(
 
 
 async def test_old_follower_and_client_accept_writes_at_the_current_limits(
-    old: Path, tmp_path: Path
+    release: Release, old: Path, tmp_path: Path
 ) -> None:
     cluster = Cluster(tmp_path)
     follower = cluster.nodes[2]
@@ -132,7 +132,10 @@ async def test_old_follower_and_client_accept_writes_at_the_current_limits(
         async with cluster.client() as kv:
             errors = {node.name: node.error for node in await kv.reclaim_space()}
         assert (errors["n1"], errors["n2"]) == ("", "")
-        assert "upgrade it to 0.3.0" in errors["n3"]
+        if release.level < 5:
+            assert "upgrade it to 0.3.0" in errors["n3"]
+        else:
+            assert errors["n3"] == ""
         await check_replicas_agree(cluster)
     finally:
         cluster.end()

@@ -340,6 +340,7 @@ async def under_load(cluster: Cluster, release: Release, old: Path) -> AsyncIter
         (RELEASES[0], "paxos", "grpc"),
         (RELEASES[1], "raft", "grpc"),
         (RELEASES[1], "paxos", "frames"),
+        (RELEASES[2], "raft", "frames"),
     ],
     ids=lambda value: getattr(value, "version", value),
     indirect=["release"],

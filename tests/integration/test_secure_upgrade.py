@@ -11,7 +11,7 @@ from kvorum_proto.auth_pb2 import LoginRequest, LoginResponse
 from kvorum_proto.net.tls import TlsFiles
 from kvorum_proto.wire import stream
 from tests.integration.history import History, working
-from tests.integration.released import RELEASES, build_release, raise_level
+from tests.integration.released import RELEASES, installed, raise_level
 from tests.integration.test_certificate_access import client_with, expect_status_error, serial_of
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS, NodeProcess, Program, eventually
 from tests.kit.guarded import PASSWORD, GuardedCluster
@@ -83,10 +83,10 @@ async def check_credentials(cluster: GuardedCluster, certificate: TlsFiles, toke
 
 
 async def test_upgrade_from_0_2_0_with_users_fails_no_call_and_keeps_credentials(
-    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+    tmp_path: Path,
 ) -> None:
     (old,) = (one for one in RELEASES if one.version == "0.2.0")
-    release = build_release(old, tmp_path_factory.mktemp("release"))
+    release = installed(old)
     cluster, history = GuardedCluster(tmp_path, options=["--partitions", "3"]), History()
     for node in cluster.nodes:
         node.modules = release

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from kvorum import AsyncClient, Transaction
 from kvorum_server.auth.accounts import FIRST_LEVEL as USERS_LEVEL
-from tests.integration.released import RELEASES, Release, build_release, raise_level
+from tests.integration.released import RELEASES, Release, installed, raise_level
 from tests.kit.cluster import Cluster, python_path
 from tests.kit.guarded import PASSWORD, GuardedCluster
 
@@ -75,7 +75,7 @@ def _save_backup(cluster: Cluster, modules: Path, file: Path) -> None:
 async def _write(release: Release, directory: Path) -> None:
     cluster = cluster_for(release, directory)
     (node,) = cluster.nodes
-    node.modules = modules = build_release(release, directory)
+    node.modules = modules = installed(release)
     try:
         cluster.start()
         if isinstance(cluster, GuardedCluster):
