@@ -4,6 +4,7 @@ Both sides are kvorum clusters, accessed through kvorum's own API or through the
 """
 
 import asyncio
+import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
@@ -26,6 +27,8 @@ from kvorum_cli.mirror.side import Side
 from kvorum_cli.mirror.store import Entry, Rejected, Revisions, Store
 from kvorum_cli.mirror.writer import Writer
 from kvorum_proto import etcd_pb2 as etcd
+from kvorum_proto.wire.grpc_stream import dial
+from kvorum_proto.wire.stream import StreamBroken
 from tests.kit.cluster import (
     UNREACHABLE,
     WAIT_TIMEOUT_SECONDS,
@@ -148,6 +151,30 @@ async def test_failover_to_another_cluster_is_rejected(tmp_path: Path, second: C
     with pytest.raises(Rejected, match="list only the endpoints of one cluster"):
         await connection.call(*read)
     await connection.close()
+
+
+@pytest.mark.slow
+async def test_grpc_streams_to_a_silent_node_end(second: Cluster) -> None:
+    """The kernel of a paused node still acknowledges packets, so only pings detect the silence."""
+
+    async def requests() -> AsyncIterator[bytes]:
+        yield etcd.WatchRequest(create_request={"key": b"a"}).SerializeToString()
+        await asyncio.Event().wait()
+
+    (node,) = second.nodes
+    async with AsyncExitStack() as stack:
+        connection = EtcdConnection(side_of(node.address, "http"))
+        stack.push_async_callback(connection.close)
+        stream = await dial(node.address, "KV/Session")
+        stack.push_async_callback(stream.close)
+        watch = connection.watch(requests())
+        assert (await anext(watch)).created
+        node.signal(signal.SIGSTOP)
+        stack.callback(node.signal, signal.SIGCONT)
+        async with asyncio.timeout(WAIT_TIMEOUT_SECONDS):
+            assert await anext(watch, None) is None
+            with pytest.raises(StreamBroken):
+                await stream.read()
 
 
 async def test_watch_failover_to_another_cluster_is_rejected(
