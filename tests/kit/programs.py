@@ -20,6 +20,7 @@ INSTALL_COMMANDS = {
     "kube-controller-manager": f"{CONDA} kubernetes-server",
     "kube-scheduler": f"{CONDA} kubernetes-server",
     "kubectl": f"{CONDA} kubernetes-client",
+    "nginx": "apt-get install nginx-light",
     "traefik": f"{CONDA} traefik",
     "vault": f"{CONDA} vault",
 }
@@ -28,9 +29,10 @@ INSTALL_COMMANDS = {
 def find(program: str) -> str:
     """Return the path of `program`, or "" if it is not installed.
 
-    The search order is ``build/programs/bin``, the virtual environment and ``PATH``.
+    The search order is ``build/programs/bin``, the virtual environment, ``PATH`` and ``/usr/sbin``.
     """
     directories = [str(INSTALLED_BY_CI), str(Path(sys.executable).parent), *os.get_exec_path()]
+    directories.append("/usr/sbin")
     return shutil.which(program, path=os.pathsep.join(directories)) or ""
 
 

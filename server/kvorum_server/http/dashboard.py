@@ -33,7 +33,7 @@ from kvorum_server.gateway.overview import Json, cluster_overview
 from kvorum_server.gateway.recipe_browser import KINDS, list_recipes
 from kvorum_server.http.answers import SECURITY_HEADERS, raise_http_error
 from kvorum_server.http.bodies import BodyReader, BodyTooLarge, InvalidBody
-from kvorum_server.http.origins import ForbiddenOrigin, check_origin
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.http.requests import TOKEN_COOKIE, caller_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -100,8 +100,10 @@ class Dashboard:
 
         async def handle(request: web.Request) -> web.StreamResponse:
             headers = request.headers
+            # The files are public, and browsers send Origin with each request for a module script.
+            origin = "" if request.path in FILES else origin_to_check(headers)
             try:
-                check_origin(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
+                check_origin(headers.get("Host", ""), origin, self._hosts())
             except ForbiddenOrigin as error:
                 raise_http_error(403, str(error))
             return await handler(request)

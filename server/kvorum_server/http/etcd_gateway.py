@@ -27,7 +27,7 @@ from kvorum_server.http.etcd_exchange import (
     error_response,
     json_response,
 )
-from kvorum_server.http.origins import ForbiddenOrigin, check_origin
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.http.probes import Check
 from kvorum_server.http.requests import connection_of
 from kvorum_server.transport.call_guard import CallGuard, NoLogin, requirement_of
@@ -178,7 +178,7 @@ class JsonGateway:
         # Browsers send Origin with every POST. Other clients may use any host name.
         if "Origin" in headers:
             try:
-                check_origin(headers.get("Host", ""), headers["Origin"], self._hosts())
+                check_origin(headers.get("Host", ""), origin_to_check(headers), self._hosts())
             except ForbiddenOrigin as forbidden:
                 raise EtcdError(kvorum_failure(Status.PERMISSION_DENIED, str(forbidden))) from None
         if reason := connection.check_tls(name):

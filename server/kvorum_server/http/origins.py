@@ -6,7 +6,7 @@ the node after the attacker's page has loaded and then read the responses. IP ad
 rebound and are always allowed.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
@@ -27,7 +27,22 @@ def check_origin(host: str, origin: str, known: Iterable[str]) -> None:
     if not (_is_address(name) or name == "localhost" or name in {one.lower() for one in known}):
         raise ForbiddenOrigin(f"unknown host name {name!r}; to allow it, add it to --http-hosts")
     if origin and origin.partition("://")[2].lower() != host.lower():
-        raise ForbiddenOrigin(f"cross-origin requests from {origin} are not allowed")
+        raise ForbiddenOrigin(
+            f"cross-origin requests from {origin} are not allowed; a reverse proxy must forward "
+            "the Host header unchanged"
+        )
+
+
+def origin_to_check(headers: Mapping[str, str]) -> str:
+    """Return the Origin header, or "" if the browser reports a same-origin request.
+
+    A proxy may replace Host, which then differs from Origin. Pages cannot set Sec-Fetch-Site, and
+    browsers send it only over HTTPS or to localhost, where DNS rebinding is not possible.
+
+    >>> origin_to_check({"Origin": "https://other.example", "Sec-Fetch-Site": "same-site"})
+    'https://other.example'
+    """
+    return "" if headers.get("Sec-Fetch-Site") == "same-origin" else headers.get("Origin", "")
 
 
 def _name_in(host: str) -> str:

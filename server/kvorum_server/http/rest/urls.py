@@ -21,6 +21,15 @@ def percent_decode(text: str) -> bytes:
     return unquote_to_bytes(text.encode(errors="surrogateescape"))
 
 
+def proxy_prefix(header: str) -> str:
+    """Return the path in an X-Forwarded-Prefix header, or "" if it is not a plain path.
+
+    >>> proxy_prefix("/tools/kvorum/"), proxy_prefix("//other.example")
+    ('/tools/kvorum', '')
+    """
+    return header.rstrip("/") if re.fullmatch(r"(/[\w.~%:@+-]+)+/?", header, re.ASCII) else ""
+
+
 class Parameters:
     """The parameters in the percent-encoded query string `query`.
 
