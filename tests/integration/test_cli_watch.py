@@ -63,6 +63,20 @@ def test_exec_runs_for_each_change(kvorum: Shell, begin: str, tmp_path: Path) ->
     )
 
 
+def test_only_delete_omits_puts(kvorum: Shell, begin: str) -> None:
+    output = kvorum("watch", KEY, "--from", begin, "--only", "delete", "--limit", "1")
+    assert lines(output) == [["delete", KEY]]
+
+
+def test_resuming_after_a_failed_initial_event_misses_no_key(kvorum: Shell) -> None:
+    kvorum("put", "b", "older")
+    kvorum("put", "a", "newer")
+    retry = kvorum("watch", "--present", "--exec", "exit 9", code=9).split("resume with")[1]
+    kvorum("delete", "a")
+    output = kvorum("watch", *retry.split(), "--limit", "3")
+    assert lines(output) == [["put", "a", "newer"], ["put", "b", "older"], ["delete", "a"]]
+
+
 def test_exec_command_receives_the_endpoints(kvorum: Shell, begin: str, tmp_path: Path) -> None:
     command = f"printf %s $KVORUM_ENDPOINTS > {tmp_path}/env"
     kvorum("watch", "--prefix", "house/", "--from", begin, "--limit", "1", "--exec", command)

@@ -29,7 +29,7 @@ LOOKUP_ATTEMPTS = 5
     cls=Command,
     examples="""
     kvorum export keys.jsonl
-    kvorum export --prefix config/ | gzip > config.jsonl.gz
+    set -o pipefail; kvorum export --prefix app/ | gzip > new.gz && mv new.gz app.jsonl.gz
     """,
 )
 @click.argument("file", type=UserPath(dir_okay=False, allow_dash=True), default="-")

@@ -52,7 +52,7 @@ def _lease_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
     cls=Command,
     examples="""
     kvorum lease grant 60
-    lease=$(kvorum lease grant 60); kvorum put service/web 10.0.0.1:80 --lease $lease
+    lease=$(kvorum lease grant 60) && kvorum put service/web 10.0.0.1:80 --lease $lease
     """,
 )
 @click.argument("ttl", type=Seconds())

@@ -14,13 +14,13 @@ import json
 import os
 import stat
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager
-from typing import Any
+from typing import Any, Literal
 
 import click
 
-from kvorum import AsyncClient, Event
+from kvorum import AsyncClient, Event, Watch
 from kvorum_cli.exits import DIED_BY_SIGNAL, OutputClosed, Stop
 from kvorum_cli.guarded.endpoints import ClusterEndpoints
 from kvorum_cli.guarded.event_command import EventCommand
@@ -67,7 +67,8 @@ def _is_valid_position(group: str, revision: object) -> bool:
     kvorum watch greeting
     kvorum watch --prefix config/ --from 1
     kvorum watch config --limit 1 && echo "it has changed"
-    kvorum watch app.conf --exec 'cat > /etc/app.conf && systemctl reload app'
+    kvorum watch app.conf --present --only put --exec \\
+    'cat > /etc/app.conf.new && mv /etc/app.conf.new /etc/app.conf && systemctl reload app'
     """,
 )
 @click.argument("key", required=False)
@@ -79,6 +80,10 @@ def _is_valid_position(group: str, revision: object) -> bool:
     metavar="REVISION",
     help="Start at this revision, or at a JSON object with one revision per partition. [now]",
 )
+@click.option("--present", is_flag=True, help="First report each existing key as a put.")
+@click.option(
+    "--only", type=click.Choice(["put", "delete"]), help="Report only this kind of change."
+)
 @click.option("--previous", is_flag=True, help="Also print the previous value.")
 @click.option("--limit", type=Number(1), metavar="N", help="Exit after N changes.")
 @click.option("--exec", "command", metavar="COMMAND", help="Run COMMAND for each change.")
@@ -86,6 +91,8 @@ def watch(
     key: str | None,
     prefix: str | None,
     first: int | dict[str, int] | None,
+    present: bool,
+    only: Literal["put", "delete"] | None,
     previous: bool,
     limit: int | None,
     command: str | None,
@@ -98,10 +105,12 @@ def watch(
     With --exec, the shell runs COMMAND for each change, one at a time. COMMAND reads the value (or,
     with --output json, the whole event) from standard input. Its environment has KVORUM_EVENT_KIND,
     KVORUM_EVENT_KEY, KVORUM_EVENT_REVISION and KVORUM_ENDPOINTS. If COMMAND fails, the watch exits
-    with the same code.
+    with the same code. After a delete, the value is empty; --only put skips deletes.
     """
     if key is not None and prefix is not None:
         raise click.UsageError("give either KEY or --prefix")
+    if present and only == "delete":
+        raise click.UsageError("--present reports puts, which --only delete omits; give only one")
     name, stem = (None if one is None else os.fsencode(one) for one in (key, prefix))
 
     async def follow(client: AsyncClient) -> None:
@@ -110,11 +119,14 @@ def watch(
             stack.enter_context(ending_with_reader())
             await stack.enter_async_context(where.following(client))
             running = None if command is None else stack.enter_context(EventCommand(command))
-            watch = client.watch(name, prefix=stem, from_revision=first or 0, previous=previous)
-            async for event in watch:
+            watch = client.watch(
+                name, prefix=stem, from_revision=first or 0, previous=previous, only=only
+            )
+            async for event, is_initial in _events(watch, present=present):
                 if running is not None:
                     await where.refresh(client)
-                    await run_for(event, running, watch.places, where.variables, previous=previous)
+                    retry = _retry_options(event, watch, present=present, is_initial=is_initial)
+                    await run_for(event, running, retry, where.variables, previous=previous)
                 else:
                     write_line(event_line(event, previous=previous))
                     sys.stdout.flush()
@@ -123,6 +135,27 @@ def watch(
                     return
 
     call(follow, key or "")
+
+
+async def _events(watch: Watch, *, present: bool) -> AsyncIterator[tuple[Event, bool]]:
+    """Yield each event, and whether it reports a key that existed when `watch` started."""
+    if present:
+        async for event in watch.present():
+            yield event, True
+    async for event in watch:
+        yield event, False
+
+
+def _retry_options(event: Event, watch: Watch, *, present: bool, is_initial: bool) -> str:
+    """Return the options with which a new watch reports `event` again and misses no later one."""
+    places = watch.places
+    if len(places) > 1:
+        place = f"'{json.dumps(places)}'"
+    else:
+        place = str(min(places.values()) if is_initial else event.revision)
+    if is_initial:
+        return f"--present --from {place}"
+    return f"--from {place}" + (" and without --present" if present else "")
 
 
 def event_line(event: Event, *, previous: bool) -> str:
@@ -152,13 +185,13 @@ def json_event(event: Event, *, previous: bool) -> dict[str, object]:
 async def run_for(
     event: Event,
     command: EventCommand,
-    places: dict[int, int],
+    retry: str,
     cluster: Mapping[str, str],
     *,
     previous: bool,
 ) -> None:
     """Run `command` for one watch `event`. If it fails, raise Stop with a message that gives the
-    ``--from`` value with which to resume the watch.
+    options `retry`, with which to resume the watch.
 
     `cluster` contains the environment variables that locate the cluster.
     """
@@ -172,11 +205,10 @@ async def run_for(
     code = await command.run(stdin_data, variables)
     if code:
         code = code if code > 0 else DIED_BY_SIGNAL - code
-        place = str(event.revision) if len(places) == 1 else f"'{json.dumps(places)}'"
         raise Stop(
             code,
             f"the --exec command failed with exit code {code} at revision {event.revision}, so the "
-            f"watch stopped; to retry this event and continue, resume with --from {place}",
+            f"watch stopped; to retry this event and continue, resume with {retry}",
         )
 
 
