@@ -30,11 +30,13 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.input_files import open_input
 from kvorum_cli.settings import CA_DAYS_DEFAULT, CERTIFICATES_DEFAULT, DAYS_DEFAULT
 from kvorum_cli.signals import deferring_signals
 from kvorum_cli.views.output import as_typed
 from kvorum_proto.durability import full_sync
 from kvorum_proto.net.certificate_names import NODE_SUFFIX, format_serial, node_host
+from kvorum_proto.user_files import STANDARD_STREAM
 
 BACKDATED = timedelta(minutes=5)
 """How long before its creation a new certificate becomes valid, to tolerate clock skew."""
@@ -429,6 +431,9 @@ def day(time: datetime) -> str:
 
 
 def _read(path: Path) -> bytes:
+    if path == STANDARD_STREAM:
+        with open_input(path) as opened:
+            return opened.read()
     try:
         return path.read_bytes()
     except OSError as error:

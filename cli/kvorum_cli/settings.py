@@ -341,7 +341,7 @@ def _login_options() -> list[click.Parameter]:
         ),
         click.Option(
             ["--password-file"],
-            type=UserPath(),
+            type=UserPath(allow_dash=True),
             metavar="FILE",
             expose_value=False,
             callback=_remember("password_file"),
@@ -396,6 +396,11 @@ class UserPath(click.Path):
         self, value: Any, parameter: click.Parameter | None, context: click.Context | None
     ) -> Any:
         """Expand the home directory and validate the path."""
+        if value == STANDARD_INPUT:
+            if self.allow_dash:
+                return Path(value)
+            message = "'-' (standard input or output) is not supported here; give a path"
+            self.fail(f"{message}, such as ./-", parameter, context)
         return super().convert(expand_home(value, write_note), parameter, context)
 
 

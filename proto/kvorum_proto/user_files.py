@@ -10,8 +10,15 @@ environment. This module expands it in those cases.
 import codecs
 import os
 import re
-from collections.abc import Callable
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import BinaryIO
+
+STANDARD_STREAM = Path("-")
+"""The file argument that selects standard input or output."""
 
 
 def decode_text(data: bytes) -> str:
@@ -55,6 +62,8 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
     A path that starts with ``./~`` is never expanded.
     """
     literal = Path(path)
+    if literal == STANDARD_STREAM and str(path) != "-":
+        return literal.absolute()  # Path shortens "./-" to "-"
     if not re.match("~(/|$)", str(path)):
         return literal
     expanded = Path(os.path.expanduser(literal))
@@ -70,3 +79,20 @@ def expand_home(path: str | Path, warn: Callable[[str], object]) -> Path:
 def private_opener(path: str, flags: int) -> int:
     """Open a file for ``open(opener=...)``; a new file gets mode 0600."""
     return os.open(path, flags, 0o600)
+
+
+@contextmanager
+def seekable(file: BinaryIO, near: Path) -> Iterator[BinaryIO]:
+    """Yield `file`, or an unnamed copy if it is a pipe.
+
+    The copy is in the nearest existing parent of `near`, because ``/tmp`` is often too small.
+    """
+    if file.seekable():
+        yield file
+        return
+    directory = next((one for one in near.absolute().parents if one.is_dir()), None)
+    is_writable = directory is not None and os.access(directory, os.W_OK)
+    with tempfile.TemporaryFile(dir=directory if is_writable else None) as copy:
+        shutil.copyfileobj(file, copy)
+        copy.seek(0)
+        yield copy

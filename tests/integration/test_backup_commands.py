@@ -39,7 +39,10 @@ def test_restore_warns_once_unless_revisions_start_at_the_clock(
 
 
 @pytest.mark.parametrize("subcommand", ["backup save", "export"])
-def test_terminated_command_deletes_its_partial_file(tmp_path: Path, subcommand: str) -> None:
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 143), (signal.SIGKILL, -9)])
+def test_terminated_command_deletes_its_partial_file(
+    tmp_path: Path, subcommand: str, number: int, code: int
+) -> None:
     port = free_ports(1)[0]
     options = ("--endpoints", f"127.0.0.1:{port}", "--timeout", "600")
     with (
@@ -49,12 +52,23 @@ def test_terminated_command_deletes_its_partial_file(tmp_path: Path, subcommand:
         try:
             silent.settimeout(WAIT_TIMEOUT_SECONDS)
             with silent.accept()[0]:
-                assert [file.suffix for file in tmp_path.iterdir()] == [".part"]
-                process.terminate()
-                assert process.wait(WAIT_TIMEOUT_SECONDS) == 128 + signal.SIGTERM
+                process.send_signal(number)
+                assert process.wait(WAIT_TIMEOUT_SECONDS) == code
         finally:
             process.kill()
+    if number == signal.SIGKILL and not supports_unnamed_files(tmp_path):
+        (part,) = tmp_path.iterdir()
+        os.utime(part, (0, 0))
+        assert run(["export", str(tmp_path / "next"), *options, "--timeout", "0.1"]) == 4
     assert list(tmp_path.iterdir()) == []
+
+
+def supports_unnamed_files(directory: Path) -> bool:
+    try:
+        os.close(os.open(directory, os.O_TMPFILE | os.O_WRONLY))
+    except (AttributeError, OSError):
+        return False
+    return True
 
 
 PAUSE_IN_SECOND_NODE = """

@@ -9,9 +9,14 @@ Progress bars are shown only on a terminal.
 
 from __future__ import annotations
 
+import json
+import sys
 from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import BinaryIO
 
 import click
 
@@ -19,6 +24,7 @@ from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore import Options, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -29,9 +35,17 @@ from kvorum_cli.settings import (
     show_help_without_subcommand,
 )
 from kvorum_cli.signals import exiting_on_termination
-from kvorum_cli.views.output import as_typed, write_json, write_line, write_note
+from kvorum_cli.views.output import (
+    as_typed,
+    write_all,
+    write_json,
+    write_line,
+    write_note,
+    write_stderr,
+)
 from kvorum_cli.views.table import human_size
 from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
+from kvorum_proto.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.wire.backup_file import (
     FORMAT,
     BackupContents,
@@ -43,7 +57,7 @@ from kvorum_proto.wire.backup_file import (
 NODES_MAX = 15
 REVISION_BUMP_MAX = 1 << 48
 REVISION_MIN_MAX = 1 << 52
-BACKUP_FILE = UserPath(exists=True, dir_okay=False, path_type=Path)
+BACKUP_FILE = UserPath(exists=True, dir_okay=False, allow_dash=True, path_type=Path)
 
 
 @click.group(cls=CommandGroup)
@@ -62,9 +76,10 @@ def backup(context: click.Context) -> None:
     examples="""
     kvorum backup save nightly.kvb
     kvorum backup save nightly.kvb --from n3 --force
+    set -o pipefail; kvorum backup save - | gzip > new.gz && mv new.gz nightly.kvb.gz
     """,
 )
-@click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
+@click.argument("file", type=UserPath(dir_okay=False, allow_dash=True, path_type=Path))
 @click.option(
     "--from", "source", default="", metavar="NAME", help="Node to read from. [the leader]"
 )
@@ -81,8 +96,16 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
 
     The cluster keeps serving requests. The file contains the state at one revision, including every
     write that was acknowledged before the backup started.
+
+    If FILE is '-', the backup goes to standard output and the summary to standard error.
     """
-    with new_file(file, force=force) as opened, progress_bar("saving") as show:
+    is_stream = file == STANDARD_STREAM
+    if is_stream and sys.stdout.isatty():
+        raise click.UsageError("standard output is a terminal; redirect it, or give a file name")
+    with (
+        nullcontext(_StandardOutput()) if is_stream else new_file(file, force=force) as opened,
+        progress_bar("saving") as show,
+    ):
         summary = call(
             lambda client: client.backup(
                 opened,
@@ -93,7 +116,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
             str(file),
         )
     if settings().json:
-        write_json(
+        line = json.dumps(
             {
                 "file": str(file),
                 "cluster_id": summary.cluster_id.hex(),
@@ -101,13 +124,24 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
                 "size_bytes": summary.size_bytes,
                 "revisions": {str(group): revision for group, revision in summary.revisions},
                 "checksum": summary.checksum.hex(),
-            }
+            },
+            ensure_ascii=False,
         )
-        return
-    write_line(
-        f"saved {_count(summary.items)} at {_revisions(dict(summary.revisions))} to {file}, "
-        f"{human_size(summary.size_bytes)}"
-    )
+    else:
+        line = (
+            f"saved {_count(summary.items)} at {_revisions(dict(summary.revisions))} to "
+            f"{'standard output' if is_stream else file}, {human_size(summary.size_bytes)}"
+        )
+    if is_stream:
+        write_stderr(line + "\n")
+    else:
+        write_line(line)
+
+
+class _StandardOutput:
+    def write(self, data: bytes) -> None:
+        write_all(sys.stdout.buffer, data)
+        sys.stdout.buffer.flush()  # a write error must occur before the nodes record the backup
 
 
 # --- Inspect ---
@@ -119,6 +153,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
     examples="""
     kvorum backup inspect nightly.kvb
     kvorum backup inspect nightly.kvb --output json
+    gunzip -c nightly.kvb.gz | kvorum backup inspect -
     """,
 )
 @click.argument("file", type=BACKUP_FILE)
@@ -126,7 +161,7 @@ def inspect(file: Path) -> None:
     """Verify FILE and summarize its contents.
 
     Verifies every checksum and does not need a cluster. If the file is corrupt, reports the byte
-    offset and exits with 5.
+    offset and exits with 5. FILE may be '-' for standard input.
     """
     contents = _read(file)
     if settings().json:
@@ -141,12 +176,12 @@ def _read(file: Path) -> BackupContents:
     invalid or unreadable.
     """
     try:
-        with file.open("rb") as opened, progress_bar("reading") as show:
+        with open_input(file) as opened, progress_bar("reading") as show:
 
             def progress(reader: BackupReader) -> None:
                 show("", reader.offset, reader.size_bytes)
 
-            return verify_backup(opened, str(file), progress)
+            return verify_backup(opened, input_name(file), progress)
     except BackupError as error:
         raise Stop(Exit.REFUSED, str(error)) from None
     except OSError as error:
@@ -187,7 +222,8 @@ def _contents_lines(file: Path, contents: BackupContents) -> Iterator[str]:
     header = contents.header
     created = datetime.fromtimestamp(header.created_ms / 1000, UTC)
     partitions = "1 partition" if header.partitions == 1 else f"{header.partitions} partitions"
-    yield f"{file}: whole and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
+    name = input_name(file)
+    yield f"{name}: whole and undamaged, {human_size(contents.size_bytes)}, format {FORMAT}"
     yield f"saved     {created:%Y-%m-%d %H:%M:%S} UTC from kvorum {header.version}"
     yield f"cluster   {header.cluster_id.hex()}, {header.protocol}, {partitions}"
     yield f"checksum  {contents.checksum.hex()}"
@@ -284,7 +320,8 @@ def restore(
     """Create a new cluster from FILE.
 
     The new nodes must not be running. The new cluster gets a new ID; the old cluster is not
-    affected. Run the command as the user that will run the node.
+    affected. Run the command as the user that will run the node. FILE may be '-' for standard
+    input.
 
     --revision-min is the lowest revision at which the new cluster may start. Revisions serve as the
     fencing tokens of locks. If two restores of FILE start at the same revision, they issue the same
@@ -314,7 +351,12 @@ def restore(
         write_quorum=write_quorum,
         without_users=without_users,
     )
-    with exiting_on_termination(), progress_bar("restoring") as show:
+    with (
+        exiting_on_termination(),
+        _as_stream(file, data) as stream,
+        progress_bar("restoring") as show,
+    ):
+        options = replace(options, stream=stream)
         if name and initial_cluster and token:
             restored = restore_one(options, data, name, initial_cluster, token, show)
         else:
@@ -337,6 +379,16 @@ def restore(
         f"restored {_count(restored.items)} at {_revisions(restored.revisions)} into {data} "
         f"({', '.join(restored.names)}){start}"
     )
+
+
+@contextmanager
+def _as_stream(file: Path, data: Path) -> Iterator[BinaryIO | None]:
+    """Yield the value of `Options.stream` for a restore of `file` into `data`."""
+    if file != STANDARD_STREAM and file.is_file() and not file.is_relative_to("/dev"):
+        yield None
+        return
+    with open_input(file) as opened, seekable(opened, data) as stream:
+        yield stream
 
 
 # --- Formatting and progress ---

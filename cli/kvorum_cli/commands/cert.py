@@ -189,11 +189,11 @@ def client(name: str, browser: bool, directory: Path, days: int, force: bool) ->
     kvorum cert show /etc/kvorum/ca.pem --output json
     """,
 )
-@click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
+@click.argument("file", type=UserPath(dir_okay=False, allow_dash=True, path_type=Path))
 def show(file: Path) -> None:
     """Show the certificates in FILE.
 
-    Prints the subject, validity period, hosts and issuer of each one.
+    Prints the subject, validity period, hosts and issuer of each one. FILE may be '-'.
     """
     _require_cryptography()
     from kvorum_cli.certificates import Certificate, read_certificates
@@ -214,7 +214,9 @@ def show(file: Path) -> None:
     kvorum cert revoke --serial 4F1C09A2 --undo
     """,
 )
-@click.argument("file", required=False, type=UserPath(dir_okay=False, path_type=Path))
+@click.argument(
+    "file", required=False, type=UserPath(dir_okay=False, allow_dash=True, path_type=Path)
+)
 @click.option("--serial", metavar="HEX", help="The serial number, if you do not have the file.")
 @click.option("--undo", is_flag=True, help="Accept the certificate again.")
 def revoke(file: Path | None, serial: str | None, undo: bool) -> None:

@@ -13,24 +13,21 @@ from __future__ import annotations
 import asyncio
 import marshal
 import os
-import sys
 import tempfile
 from collections.abc import Awaitable, Iterable, Iterator
-from contextlib import contextmanager
-from io import UnsupportedOperation
-from typing import IO, BinaryIO
+from typing import IO
 
 import click
 
 from kvorum import AsyncClient, InvalidRequest, LeaseNotFound, PermissionDenied, Put
 from kvorum_cli.commands.json_stream import InputError
 from kvorum_cli.commands.key_files import FORMATS, Entry, EntryReader
-from kvorum_cli.commands.kv import STANDARD_INPUT, quoted_key
+from kvorum_cli.commands.kv import quoted_key
 from kvorum_cli.commands.progress import Show, progress_bar
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import Command, call, settings
 from kvorum_cli.views.output import key_count, write_json, write_line, write_note
-from kvorum_proto.user_files import expand_home
 
 BATCH_ENTRIES_MAX = 256
 BATCH_BYTES_MAX = 4 << 20
@@ -42,7 +39,7 @@ BATCH_BYTES_MAX = 4 << 20
     examples="""
     kvorum import keys.jsonl --dry-run
     kvorum import keys.jsonl --strip-prefix staging/ --add-prefix production/
-    etcdctl get '' --prefix -w json | kvorum import -
+    set -o pipefail; etcdctl get '' --prefix -w json | kvorum import -
     """,
 )
 @click.argument("file")
@@ -73,11 +70,11 @@ def import_(
     checked before the first write. The writes are not atomic; after an error, run the command
     again.
     """
-    name = "standard input" if file == STANDARD_INPUT else file
+    name = input_name(file)
     with tempfile.TemporaryFile() as temporary:
         spool = Spool(temporary)
         try:
-            with _opened(file) as opened:
+            with open_input(file) as opened:
                 reader = EntryReader(opened, file_format, allow_partial=allow_partial)
                 old, new = os.fsencode(strip_prefix), os.fsencode(add_prefix)
                 # In a pipeline, the preceding command may be drawing its own progress bar.
@@ -146,24 +143,6 @@ class Spool:
 
 def _size(entry: Entry) -> int:
     return len(entry.key) + len(entry.value)
-
-
-@contextmanager
-def _opened(file: str) -> Iterator[BinaryIO]:
-    if file == STANDARD_INPUT:
-        if sys.stdin.isatty():
-            write_note("reading from the terminal; end with Ctrl-D")
-        try:
-            yield sys.stdin.buffer
-        except UnsupportedOperation:
-            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable") from None
-        return
-    try:
-        opened = expand_home(file, write_note).open("rb")
-    except OSError as error:
-        raise Stop(Exit.USAGE, f"cannot read {file}: {error.strerror}") from None
-    with opened:
-        yield opened
 
 
 def _read(reader: EntryReader, spool: Spool, old: bytes, new: bytes, show: Show) -> None:

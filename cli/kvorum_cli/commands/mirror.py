@@ -48,7 +48,7 @@ def _side_options(function: Callable[..., None]) -> Callable[..., None]:
             ),
             click.option(
                 f"--{side}-password-file",
-                type=UserPath(),
+                type=UserPath(allow_dash=True),
                 metavar="FILE",
                 help="File that contains only that user's password.",
             ),
@@ -164,7 +164,7 @@ def _side_of(name: str, options: Mapping[str, Any]) -> Side:
     user, file, password = options[f"{name}_user"], options[f"{name}_password_file"], None
     if user:
         prompt = f"Password of {user} in the {name}"
-        password = read_password(file, f"--{name}-password-file", prompt)
+        password = read_password(file and str(file), f"--{name}-password-file", prompt)
     elif user is not None or file is not None:
         raise click.UsageError(f"a password login requires a user name in --{name}-user")
     return Side(name, scheme, endpoints, settings().timeout_seconds, tls, user, password)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import secrets
 import shutil
 import subprocess
@@ -24,9 +25,11 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import BinaryIO
 
 from kvorum_cli.commands.progress import Show
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.input_files import input_name
 from kvorum_cli.local.cluster import ClusterOptions, LocalCluster, require_server
 from kvorum_proto.backup_pb2 import BackupHeader
 from kvorum_proto.wire.backup_file import BackupError, BackupReader
@@ -45,12 +48,19 @@ class Options:
     """
 
     file: Path
+    stream: BinaryIO | None = None
+    """The seekable contents of `file`, if a subprocess cannot open `file` by name."""
     partitions: int | None = None
     replicas: int | None = None
     revision_bump: int | None = None
     revision_min: int | None = None
     write_quorum: int | None = None
     without_users: bool = False
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the backup."""
+        return os.stat(self.stream.fileno() if self.stream else self.file).st_size
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +81,7 @@ def restore_one(
 ) -> Restored:
     """Restore one node of a multi-machine cluster. Raise Stop on failure."""
     require_server()
-    size_bytes = options.file.stat().st_size
+    size_bytes = options.size_bytes
     return _run(
         options,
         data,
@@ -87,7 +97,7 @@ def restore_here(
 ) -> Restored:
     """Restore a local cluster for ``kvorum up``. Raise Stop on failure."""
     require_server()
-    header = _header(options.file)
+    header = _header(options)
     manifest = ClusterOptions(
         nodes=nodes,
         base_port=base_port,
@@ -104,7 +114,7 @@ def restore_here(
         options = replace(options, revision_min=time.time_ns() // 1000)
     if data.exists() and any(data.iterdir()):
         raise Stop(Exit.REFUSED, f"{data} is not empty; choose another --data")
-    size_bytes = options.file.stat().st_size
+    size_bytes = options.size_bytes
     token = secrets.token_hex(16)
     made: list[Path] = []
     existed = data.exists()
@@ -138,11 +148,12 @@ def restore_here(
     return replace(restored, names=names, items=restored.file_items, warnings=warnings)
 
 
-def _header(file: Path) -> BackupHeader:
+def _header(options: Options) -> BackupHeader:
     """Read and validate the backup header. Raise Stop if it is invalid."""
+    file, stream = options.file, options.stream
     try:
-        with file.open("rb") as opened:
-            return BackupReader(opened, str(file)).header
+        with contextlib.nullcontext(stream) if stream else file.open("rb") as opened:
+            return BackupReader(opened, input_name(file)).header
     except BackupError as error:
         raise Stop(Exit.REFUSED, str(error)) from None
 
@@ -171,11 +182,11 @@ def _run(
         command += ["--write-quorum", str(options.write_quorum)]
     if options.without_users:
         command.append("--without-users")
-    command += ["--", str(options.file.absolute())]
+    command += ["--", "-" if options.stream else str(options.file.absolute())]
     last: dict[str, object] = {}
     with subprocess.Popen(
         command,
-        stdin=subprocess.DEVNULL,
+        stdin=options.stream or subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

@@ -15,10 +15,11 @@ from kvorum import AsyncClient
 from kvorum_cli.commands.cluster import query_nodes
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, UserPath, call, settings
-from kvorum_cli.views.output import name_of, write_json, write_line
+from kvorum_cli.views.output import name_of, write_json, write_line, write_value
 from kvorum_cli.views.ring_picture import draw
 from kvorum_cli.views.ring_view import PartitionView, RingView
 from kvorum_cli.views.table import console, print_renderables, side_by_side
+from kvorum_proto.user_files import STANDARD_STREAM
 
 NODE_COLUMNS = ("NODE", ">REPLICAS", ">LEADERS", ">KEYS")
 PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")
@@ -35,9 +36,9 @@ PARTITION_COLUMNS = (">PARTITION", "TOKENS", "LEADER", "REPLICAS")
 @click.argument("key", required=False)
 @click.option(
     "--svg",
-    type=UserPath(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False, allow_dash=True, path_type=Path),
     metavar="FILE",
-    help="Write a diagram to this SVG file.",
+    help="Write a diagram to this SVG file, '-' for standard output.",
 )
 def ring(key: str | None, svg: Path | None) -> None:
     """Show the partition placement, or locate KEY.
@@ -53,6 +54,9 @@ def ring(key: str | None, svg: Path | None) -> None:
         _show_key(key)
         return
     view = call(_fetch_ring)
+    if svg == STANDARD_STREAM:
+        write_value(draw(view).encode(), raw=True)
+        return
     if svg is not None:
         svg.write_text(draw(view), encoding="utf-8")
     if settings().json:

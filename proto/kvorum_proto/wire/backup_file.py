@@ -28,6 +28,7 @@ For any file contents, reading raises only :class:`BackupError`, apart from I/O 
 
 import hashlib
 import struct
+import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
@@ -52,6 +53,7 @@ They include a non-ASCII byte and a newline on purpose. A transfer in text mode 
 so the damaged file is rejected immediately.
 """
 
+PIECE_BYTES = 4 << 20
 DIGEST_BYTES = 16
 
 PREAMBLE = struct.Struct(">8sI")
@@ -89,8 +91,13 @@ class BackupError(ValueError):
 class NotABackup(BackupError):
     """The file is not a backup: it does not start with the magic bytes of the backup format."""
 
-    def __init__(self, name: str) -> None:
-        super().__init__(f"{name} is not a kvorum backup; check the file name", 0)
+    def __init__(self, name: str, start: bytes) -> None:
+        remedy = "check the file name"
+        if not start:
+            remedy = "it is empty, so check the command that produced it"
+        elif start.startswith(b"\x1f\x8b"):
+            remedy = "decompress it with gunzip first"
+        super().__init__(f"{name} is not a kvorum backup; {remedy}", 0)
 
 
 class NewerBackup(BackupError):
@@ -342,11 +349,18 @@ class BackupReader:
     def __init__(self, file: BinaryIO, name: str) -> None:
         self._file = file
         self.name = name
-        self.size_bytes = file.seek(0, 2)
-        file.seek(max(0, self.size_bytes - DIGEST_BYTES))
-        self.stated_checksum = file.read(DIGEST_BYTES)
-        """The checksum at the end of the file. It is verified once ``blocks`` is exhausted."""
-        self._offset = file.seek(0)
+        self.size_bytes: int | None = None
+        """None for a pipe."""
+        self.stated_checksum = b""
+        """The checksum at the end of the file. It is verified, and for a pipe only known, once
+        ``blocks`` is exhausted.
+        """
+        if file.seekable():
+            self.size_bytes = file.seek(0, 2)
+            file.seek(max(0, self.size_bytes - DIGEST_BYTES))
+            self.stated_checksum = file.read(DIGEST_BYTES)
+            file.seek(0)
+        self._offset = 0
         self._digest = self._read_preamble()
         self._counts: list[BackupCount] = []
         self.header = self._read_header()
@@ -400,7 +414,7 @@ class BackupReader:
     def _read_preamble(self) -> bytes:
         preamble = self._file.read(PREAMBLE.size)
         if not preamble.startswith(MAGIC):
-            raise NotABackup(self.name)
+            raise NotABackup(self.name, preamble)
         if len(preamble) < PREAMBLE.size:
             raise self._corrupt(
                 len(preamble),
@@ -435,23 +449,24 @@ class BackupReader:
         and its payload.
         """
         start = self._offset
-        left = self.size_bytes - start
-        if left == 0:
+        head = self._file.read(BLOCK_HEAD.size)
+        if not head:
             raise self._corrupt(
                 start,
                 "the backup file is truncated before its trailer (the block that ends every "
                 "backup)",
             )
-        head = self._file.read(BLOCK_HEAD.size)
         if len(head) < BLOCK_HEAD.size:
             raise self._corrupt(
                 start, "the backup file is truncated in the middle of a block header"
             )
         kind, count, length = BLOCK_HEAD.unpack(head)
-        if left < BLOCK_HEAD.size + length + DIGEST_BYTES:
+        payload = digest = b""
+        if self.size_bytes is None or start + length < self.size_bytes:
+            payload = b"".join(self._pieces(length))
+            digest = self._file.read(DIGEST_BYTES)
+        if len(digest) < DIGEST_BYTES:
             raise self._corrupt(start, "the backup file is truncated in the middle of a block")
-        payload = self._file.read(length)
-        digest = self._file.read(DIGEST_BYTES)
         expected = _chain(self._digest, head, payload)
         if digest != expected:
             raise self._corrupt(
@@ -462,6 +477,12 @@ class BackupReader:
         self._offset = start + BLOCK_HEAD.size + length + DIGEST_BYTES
         return kind, count, payload
 
+    def _pieces(self, length: int) -> Iterator[bytes]:
+        """Yield up to `length` bytes. A single read would allocate a corrupt `length` in full."""
+        while piece := self._file.read(min(length, PIECE_BYTES)):
+            length -= len(piece)
+            yield piece
+
     def _end(self, start: int, trailer: BackupTrailer) -> None:
         if list(trailer.counts) != self._counts:
             raise self._corrupt(
@@ -469,8 +490,8 @@ class BackupReader:
                 "the item counts in the trailer of the backup file do not match the items that "
                 "the file contains",
             )
-        if self._offset != self.size_bytes:
-            more = self.size_bytes - self._offset
+        self.stated_checksum = self._digest
+        if more := sum(map(len, self._pieces(sys.maxsize))):
             raise self._corrupt(
                 self._offset,
                 f"{more} unexpected bytes follow the trailer, which must be the end of the backup "
@@ -520,7 +541,7 @@ def verify_backup(
         if progress is not None:
             progress(reader)
     counted = tuple(zip(groups, reader.counts, strict=True))
-    return BackupContents(reader.header, counted, reader.stated_checksum, reader.size_bytes)
+    return BackupContents(reader.header, counted, reader.stated_checksum, reader.offset)
 
 
 def _encoded(message: Message) -> bytes:

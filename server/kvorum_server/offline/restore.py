@@ -17,13 +17,14 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
+from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.durability import full_sync
 from kvorum_proto.peer_pb2 import Bootstrap
+from kvorum_proto.user_files import STANDARD_STREAM, seekable
 from kvorum_proto.wire.backup_file import (
     BackupError,
     BackupReader,
@@ -177,13 +178,14 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
     StorageError or OSError for problems with the directory. A failure leaves nothing behind.
     """
     _check_target(wanted.data)
-    with wanted.file.open("rb") as file:
-        reader = BackupReader(file, str(wanted.file))
-        _check_header(reader.header, str(wanted.file))
-        if not wanted.replicas:
-            partitions = wanted.partitions or reader.header.partitions
-            replicas = default_replicas(nodes=len(wanted.cluster.members), partitions=partitions)
-            wanted = replace(wanted, replicas=replicas)
+    is_stream = wanted.file == STANDARD_STREAM
+    name = "standard input" if is_stream else str(wanted.file)
+    with (
+        contextlib.nullcontext(sys.stdin.buffer) if is_stream else wanted.file.open("rb") as opened,
+        seekable(opened, wanted.data) as file,  # the IDs depend on the checksum at the end
+    ):
+        reader = BackupReader(file, name)
+        _check_header(reader.header, name)
         bootstrap = wanted.bootstrap(reader.header, reader.stated_checksum)
         identity = wanted.identity(wanted.name, reader.stated_checksum)
         groups = {
@@ -345,7 +347,7 @@ def _number(minimum: int, maximum: int) -> Callable[[str], int]:
 def _parse_arguments(arguments: Sequence[str]) -> Restore:
     """Parse the command line. Raise ConfigError if it is invalid."""
     options = ToolOptions("restore", "Create a node of a new cluster from a backup.")
-    options.add_argument("file", type=path_of, help="File written by 'kvorum backup save'.")
+    options.add_argument("file", type=path_of, help="File written by 'kvorum backup save', or '-'.")
     options.add_argument("--data", type=path_of, required=True, help="Data directory to create.")
     options.add_argument("--name", required=True, help="Name of this node.")
     options.add_argument(

@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 import tracemalloc
 from pathlib import Path
 
@@ -200,3 +201,17 @@ def test_interrupted_write_keeps_the_old_file(tmp_path: Path) -> None:
     with pytest.raises(KeyboardInterrupt):
         interrupt()
     assert [one.read_text() for one in tmp_path.iterdir()] == ["old"]
+
+
+def test_partial_file_is_deleted_only_if_abandoned(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "O_TMPFILE", raising=False)
+    with new_file(tmp_path / "slow", force=False):
+        (tmp_path / ".kvorum-0123.part").touch()
+        (tmp_path / ".download.part").touch()
+        for file in tmp_path.iterdir():
+            os.utime(file, (0, 0))
+        with new_file(tmp_path / "next", force=False):
+            pass
+    assert {file.name for file in tmp_path.iterdir()} == {"slow", "next", ".download.part"}

@@ -272,7 +272,9 @@ def test_block_from_another_backup_is_detected() -> None:
 
 
 def test_other_file_type_raises_not_a_backup() -> None:
-    for data in (b"", b"hello", b"\x89PNG\r\n\x1a\n" + bytes(100), MAGIC.replace(b"\n", b"\r\n")):
+    assert "it is empty" in str(refused(b""))
+    assert "gunzip" in str(refused(b"\x1f\x8b\x08"))
+    for data in (b"hello", b"\x89PNG\r\n\x1a\n" + bytes(100), MAGIC.replace(b"\n", b"\r\n")):
         error = refused(data)
         assert isinstance(error, NotABackup)
         assert str(error) == "a.kvb is not a kvorum backup; check the file name"

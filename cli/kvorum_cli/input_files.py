@@ -1,0 +1,37 @@
+"""Open a file argument for reading."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.passwords import STANDARD_INPUT
+from kvorum_cli.views.output import write_note
+from kvorum_proto.user_files import expand_home
+
+
+def input_name(file: str | Path) -> str:
+    """Return the name of `file` for a message."""
+    return "standard input" if str(file) == STANDARD_INPUT else str(file)
+
+
+@contextmanager
+def open_input(file: str | Path) -> Iterator[BinaryIO]:
+    """Open `file`, or standard input if it is ``-``. Raise Stop if it is not readable."""
+    if str(file) == STANDARD_INPUT:
+        if not sys.stdin.buffer.readable():
+            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable")
+        if sys.stdin.isatty():
+            write_note("reading from the terminal; end with Ctrl-D")
+        yield sys.stdin.buffer
+        return
+    try:
+        opened = expand_home(file, write_note).open("rb")
+    except OSError as error:
+        raise Stop(Exit.USAGE, f"cannot read {file}: {error.strerror}") from None
+    with opened:
+        yield opened
