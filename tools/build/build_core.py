@@ -34,7 +34,7 @@ MODULES = (
     *("replica/requests", "replica/snapshot_transfers", "replica/state_check", "replica/timing"),
     *("consensus/core", "consensus/candidate", "consensus/follower", "consensus/leader"),
     *("consensus/ready", "consensus/health", "consensus/log", "consensus/paxos"),
-    *("consensus/progress", "consensus/quorum", "consensus/reads"),
+    *("consensus/progress", "consensus/quorum", "consensus/reads", "consensus/freshness"),
     *("kv/admission", "kv/cache", "kv/changes", "kv/compaction", "kv/decisions", "kv/history"),
     *("kv/intents", "kv/lease", "kv/locks", "kv/machine", "kv/mvcc", "kv/operations"),
     *("kv/large_values", "kv/queries", "kv/request_ids", "kv/scan", "kv/session"),

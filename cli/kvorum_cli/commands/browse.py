@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import click
 
 from kvorum import AsyncClient, Event, Item
-from kvorum_cli.commands.kv import quoted_key
+from kvorum_cli.commands.kv import quoted_key, stale_option
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.settings import Command, Number, call, settings
 from kvorum_cli.views.output import escape, json_field, write_json, write_line, write_note
@@ -44,7 +44,10 @@ _delimiter_option = click.option(
 @_delimiter_option
 @click.option("--limit", type=Number(1), metavar="N", help="List at most N entries.")
 @click.option("--after", metavar="KEY", help="Resume after this entry.")
-def ls(prefix: str, delimiter: bytes, limit: int | None, after: str | None) -> None:
+@stale_option
+def ls(
+    prefix: str, delimiter: bytes, limit: int | None, after: str | None, stale: float | None
+) -> None:
     """List one level of keys, like a directory.
 
     Lists the keys that start with PREFIX. Keys with a further delimiter are combined into one line,
@@ -59,7 +62,9 @@ def ls(prefix: str, delimiter: bytes, limit: int | None, after: str | None) -> N
 
     async def print_entries(client: AsyncClient) -> None:
         as_json = settings().json
-        entries = client.list_level(stem, delimiter, after=last, limit=limit or 0, keys_only=True)
+        entries = client.list_level(
+            stem, delimiter, after=last, limit=limit or 0, keys_only=True, max_staleness=stale
+        )
         async for entry in entries:
             if as_json:
                 write_json({**json_field("key", entry.key), "is_prefix": entry.is_prefix})
@@ -91,7 +96,8 @@ class Usage:
     "--depth", type=Number(0), default=1, metavar="N", help="Show N levels below PREFIX. [1]"
 )
 @click.option("--human", is_flag=True, help="Show sizes with units, such as 1.2 MB.")
-def du(prefix: str, delimiter: bytes, depth: int, human: bool) -> None:
+@stale_option
+def du(prefix: str, delimiter: bytes, depth: int, human: bool, stale: float | None) -> None:
     """Show the number of keys and bytes by prefix.
 
     Prints one tab-separated line per prefix below PREFIX: keys, bytes and prefix. The last line is
@@ -101,7 +107,8 @@ def du(prefix: str, delimiter: bytes, depth: int, human: bool) -> None:
 
     async def print_usage(client: AsyncClient) -> None:
         as_json = settings().json
-        async for usage in usage_by_prefix(client.scan(prefix=stem), stem, delimiter, depth):
+        items = client.scan(prefix=stem, max_staleness=stale)
+        async for usage in usage_by_prefix(items, stem, delimiter, depth):
             if as_json:
                 name = json_field("prefix", usage.prefix)
                 write_json({**name, "keys": usage.keys, "bytes": usage.size_bytes})

@@ -7,13 +7,15 @@ import math
 import os
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
 import click
 
-from kvorum import AsyncClient, Item
+from kvorum import AsyncClient, Compacted, Item, LeaseInfo
 from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, ExportWriter
+from kvorum_cli.commands.kv import stale_option
 from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.settings import Command, UserPath, call, settings
@@ -35,7 +37,8 @@ LOOKUP_ATTEMPTS = 5
 @click.argument("file", type=UserPath(dir_okay=False, allow_dash=True), default="-")
 @click.option("--prefix", default="", metavar="PREFIX", help="Export only keys with this prefix.")
 @click.option("--force", is_flag=True, help="Overwrite an existing file.")
-def export(file: str, prefix: str, force: bool) -> None:
+@stale_option
+def export(file: str, prefix: str, force: bool, stale: float | None) -> None:
     """Write keys, values and TTLs to FILE as JSON Lines.
 
     Without FILE, or with '-', writes to standard output. FILE appears only when it is complete.
@@ -43,22 +46,22 @@ def export(file: str, prefix: str, force: bool) -> None:
     """
     stem = os.fsencode(prefix)
     if str(file) == "-":
-        _export_to_standard_output(stem)
+        _export_to_standard_output(stem, stale)
         return
     path = Path(file)
     with new_file(path, force=force) as opened:
-        count = call(lambda client: _write(client, stem, opened))
+        count = call(lambda client: _write(client, stem, opened, stale))
     if settings().json:
         write_json({"file": str(path), "keys": count})
     else:
         write_line(f"exported {key_count(count)} to {path}")
 
 
-def _export_to_standard_output(prefix: bytes) -> None:
+def _export_to_standard_output(prefix: bytes, stale: float | None) -> None:
     output = sys.stdout.buffer
     with exiting_on_termination():
         try:
-            call(lambda client: _write(client, prefix, output))
+            call(lambda client: _write(client, prefix, output, stale))
         except BaseException:
             try:
                 if not output.isatty():
@@ -69,12 +72,12 @@ def _export_to_standard_output(prefix: bytes) -> None:
             raise
 
 
-async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO) -> int:
+async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO, stale: float | None) -> int:
     """Write all keys with `prefix` to `output`, and return their number."""
-    expiries = Expiries(client)
+    expiries = Expiries(client, stale)
     writer = ExportWriter(output)
     with progress_bar("exporting", hidden=output.isatty()) as show:
-        async for items in _batches(client.scan(prefix=prefix)):
+        async for items in _batches(client.scan(prefix=prefix, max_staleness=stale)):
             writer.add(await expiries.entries(items))
             show(key_count(writer.count), writer.size_bytes, None)
     writer.finish()
@@ -98,8 +101,9 @@ class Expiries:
     share is cached.
     """
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, stale: float | None = None) -> None:
         self._client = client
+        self._stale = stale
         self._shared: dict[int, int] = {}
         """Maps a lease id to its remaining seconds, so that all keys on the lease are exported with
         the same TTL. Leases that were created for a single key by a put with a TTL are omitted.
@@ -119,6 +123,17 @@ class Expiries:
             if not item.lease or item.key in by_key
         ]
 
+    async def _lease_info(self, lease: int, item: Item) -> LeaseInfo | None:
+        client, stale = self._client, self._stale
+        info = await client.lease_info(lease, of_key=item.key, max_staleness=stale)
+        if info is not None or stale is None:
+            return info
+        # After a failover, the replica may be older than the lease. A read at the item's revision
+        # moves the client to a replica that has reached it.
+        with suppress(Compacted):
+            await client.get(item.key, revision=item.mod_revision, max_staleness=stale)
+        return await client.lease_info(lease, of_key=item.key, max_staleness=stale)
+
     async def _leased_entry(self, item: Item) -> Entry | None:
         """Return the export record of a key that has a lease, including the remaining TTL. Return
         None if the key has expired.
@@ -128,7 +143,7 @@ class Expiries:
             if lease in self._shared:
                 # The id is a string, because jq and JavaScript round large integers.
                 return Entry(item.key, item.value, self._shared[lease], str(lease))
-            info = await self._client.lease_info(lease, of_key=item.key)
+            info = await self._lease_info(lease, item)
             if info is not None and not info.ending:
                 ttl = max(1, math.ceil(info.remaining))
                 if info.private:
@@ -136,7 +151,7 @@ class Expiries:
                 ttl = self._shared.setdefault(lease, ttl)
                 return Entry(item.key, item.value, ttl, str(lease))
             # Each put with a TTL replaces the key's lease, so the key may still exist.
-            current = await self._client.get(item.key)
+            current = await self._client.get(item.key, max_staleness=self._stale)
             if current is None or current.lease == lease:
                 return None
             if not (lease := current.lease):

@@ -45,6 +45,14 @@ For a longer key or value, the message shows only the size.
 """
 
 
+stale_option = click.option(
+    "--stale",
+    type=Seconds(zero=True),
+    metavar="SECONDS",
+    help="Allow a read from any node that is at most this stale (0: no limit).",
+)
+
+
 def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
     return click.argument("key")
 
@@ -93,12 +101,7 @@ def put(
 @_key_argument()
 @click.option("--raw", is_flag=True, help="Write the exact bytes, without a newline.")
 @click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
-@click.option(
-    "--stale",
-    type=Seconds(zero=True),
-    metavar="SECONDS",
-    help="Allow a read from any node that is at most this stale (0: no limit).",
-)
+@stale_option
 def get(key: str, raw: bool, at: int | None, stale: float | None) -> None:
     """Print the value of KEY.
 
@@ -186,6 +189,7 @@ def _delete_one(key: str) -> None:
 @click.option("--keys-only", is_flag=True, help="Omit the values.")
 @click.option("--count", is_flag=True, help="Print only the number of keys.")
 @click.option("--at", type=REVISION, metavar="REVISION", help="Read at this revision.")
+@stale_option
 def scan(
     prefix: str | None,
     start: str | None,
@@ -195,6 +199,7 @@ def scan(
     keys_only: bool,
     count: bool,
     at: int | None,
+    stale: float | None,
 ) -> None:
     """List keys and values in key order.
 
@@ -212,7 +217,9 @@ def scan(
                 "--count cannot be combined with --limit, --reverse, --keys-only or --at; "
                 "omit those options to count the keys"
             )
-        _print_count(call(lambda client: client.count(first, last, prefix=stem)))
+        _print_count(
+            call(lambda client: client.count(first, last, prefix=stem, max_staleness=stale))
+        )
         return
 
     async def print_items(client: AsyncClient) -> None:
@@ -225,6 +232,7 @@ def scan(
             reverse=reverse,
             keys_only=keys_only,
             revision=at or 0,
+            max_staleness=stale,
         ):
             printer.add(item)
         printer.end()

@@ -114,21 +114,28 @@ class Caller:
         return table
 
     async def revisions(
-        self, groups: Sequence[int], key: bytes, range_end: bytes, timeout: Duration | None
+        self,
+        groups: Sequence[int],
+        key: bytes,
+        range_end: bytes,
+        timeout: Duration | None,
+        staleness_ms_max: int | None = None,
     ) -> dict[int, int]:
         """Return the current revision of each Raft group in `groups`.
 
         The revisions include every acknowledged write to the range from `key` to `range_end`. That
         includes a committed transaction that a group has not applied yet: this method reads the
         range, and the read waits until the transaction releases its locks.
+
+        With `staleness_ms_max`, any replica within that bound may respond instead.
         """
         query = Query()
         query.range.key, query.range.range_end = key, range_end
         query.range.limit, query.range.keys_only = 1, True
-        calls = [
-            self.start_query(self.dispatcher.route(group), query, REVISION, timeout)
-            for group in groups
-        ]
+        if staleness_ms_max is not None:
+            query.consistency, query.staleness_ms_max = Query.STALE, staleness_ms_max
+        routes = [self.dispatcher.route(one, any_replica=bool(query.consistency)) for one in groups]
+        calls = [self.start_query(route, query, REVISION, timeout) for route in routes]
         return dict(zip(groups, await self.finish_all(calls), strict=True))
 
     async def log_time(self, group: int, timeout: Duration | None) -> int:

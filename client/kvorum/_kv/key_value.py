@@ -820,11 +820,14 @@ class KeyValue:
 
 
 def allow_staleness(query: Query, max_staleness: Duration) -> None:
+    query.consistency, query.staleness_ms_max = Query.STALE, as_staleness_ms(max_staleness)
+
+
+def as_staleness_ms(max_staleness: Duration) -> int:
     seconds = as_seconds(max_staleness)
     if not 0 <= seconds * 1000 <= STALENESS_MS_MAX:
         raise InvalidRequest(f"max_staleness is {seconds} s; it must be between 0 and 1,000,000")
-    query.consistency = Query.STALE
-    query.staleness_ms_max = round(seconds * 1000)
+    return max(1, round(seconds * 1000)) if seconds else 0  # 0 means no limit
 
 
 def is_unchanged(key: bytes, item: Item | None) -> Compare:

@@ -8,7 +8,7 @@ from typing import TypeVar
 from kvorum._core.results import LEASE, LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASES, Decoder
 from kvorum._errors import KvorumError, LeaseNotFound
 from kvorum._io.caller import Caller, first_error, partly_applied
-from kvorum._kv.key_value import KeyValue
+from kvorum._kv.key_value import KeyValue, allow_staleness
 from kvorum._kv.lease_keeper import MANAGED_LEASE_MIN, SHOWN_LEASE_BITS, wait_for_key_deletion
 from kvorum._operations import as_int64, as_key, as_ttl_ms
 from kvorum._types import Bytes, Duration, LeaseInfo
@@ -151,7 +151,12 @@ class LeaseMethods(KeyValue):
         return sum(result.deleted for result in revoked.values())
 
     async def lease_info(
-        self, lease: int, *, of_key: Bytes | None = None, timeout: Duration | None = None
+        self,
+        lease: int,
+        *,
+        of_key: Bytes | None = None,
+        max_staleness: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> LeaseInfo | None:
         """Return the state of a lease. The result lists the lease's keys unless `of_key` is given.
 
@@ -160,6 +165,8 @@ class LeaseMethods(KeyValue):
             of_key: Look up the lease only in this key's partition. Pass this for a key that was
                 written with a `ttl`. Such a write creates a lease in the key's partition only, and
                 other partitions may use the same id for other leases.
+            max_staleness: Allow any replica that is at most this many seconds behind to respond; 0
+                allows any lag. By default the read is linearizable.
             timeout: The deadline for each request, in seconds.
 
         Returns:
@@ -171,29 +178,33 @@ class LeaseMethods(KeyValue):
             await kv.put("worker/1", "busy", lease=lease)
             assert (await kv.lease_info(lease)).keys == (b"worker/1",)
         """
+        query = Query()
+        query.lease.lease = as_int64(lease, "lease")
+        if max_staleness is not None:
+            allow_staleness(query, max_staleness)
         table = await self._caller.table("lease", timeout)
         if of_key is not None:
-            query = Query()
-            query.lease.lease = as_int64(lease, "lease")
-            route = self._caller.route(table, as_key(of_key, "of_key"))
+            route = self._caller.route(
+                table, as_key(of_key, "of_key"), stale=bool(query.consistency)
+            )
             return (await self._caller.query(route, query, LEASE, timeout))[0]
-        parts = [await self._lease_info_in_group(lease, group, timeout) for group in table.groups]
+        parts = [await self._lease_info_in_group(query, group, timeout) for group in table.groups]
         info = _merge_parts([part for part in parts if part is not None])
         if info is not None and None in parts and lease < MANAGED_LEASE_MIN and not info.private:
             return replace(info, ending=True)  # it has ended in some partitions
         return info
 
     async def _lease_info_in_group(
-        self, lease: int, group: int, timeout: Duration | None
+        self, template: Query, group: int, timeout: Duration | None
     ) -> LeaseInfo | None:
         """Return the state of a lease in one group, with the keys from all pages."""
-        route = self._caller.dispatcher.route(group)
+        route = self._caller.dispatcher.route(group, any_replica=bool(template.consistency))
         keys: list[bytes] = []
         next_key = b""
         while True:
             query = Query()
-            query.lease.lease, query.lease.limit = as_int64(lease, "lease"), KEYS_PER_PAGE
-            query.lease.key = next_key
+            query.CopyFrom(template)
+            query.lease.key, query.lease.limit = next_key, KEYS_PER_PAGE
             info, next_key = await self._caller.query(route, query, LEASE, timeout)
             if info is None:
                 return None

@@ -98,6 +98,8 @@ class Watch:
         leader. If the node lags, the watch moves to another node. Locks and queues enable this, so
         that a waiting client is woken promptly.
         """
+        self._staleness_ms_max: int | None = None
+        """If set, any replica within this bound may supply the start revision and its items."""
         self._reader: Reader | None = None
         self._pump: Pump[WatchedFrame] | None = None
         self._is_closed = False
@@ -184,7 +186,7 @@ class Watch:
             groups = table.groups_of_range(wanted.key, wanted.range_end)
         if not given:
             revisions = await self._caller.revisions(
-                groups, wanted.key, wanted.range_end, self._timeout
+                groups, wanted.key, wanted.range_end, self._timeout, self._staleness_ms_max
             )
             return {group: revision + 1 for group, revision in revisions.items()}
         start_revisions = (
@@ -382,12 +384,14 @@ class Watch:
             if revision <= NOTHING_WRITTEN:
                 return ScanResult(revision, (), 0)
             page.range.revision = revision
-            route = self._caller.dispatcher.route(group)
+            route = self._caller.dispatcher.route(group, any_replica=bool(page.consistency))
             return await self._caller.query(route, page, RANGE, self._timeout)
 
         query = Query()
         query.range.key, query.range.range_end = self._wanted.key, self._wanted.range_end
         query.range.limit = PAGE_ITEMS_MAX
+        if self._staleness_ms_max is not None:
+            query.consistency = Query.STALE  # no bound is needed, because the revision is fixed
         return _scan.items(read_page, tuple(start_revisions), query, 0).pages
 
     # --- Position ---

@@ -131,6 +131,7 @@ class RecipeMethods(KeyValue):
         key: Bytes | None = None,
         start: Bytes | None = None,
         prefix: Bytes | None = None,
+        max_staleness: Duration | None = None,
         timeout: Duration | None = None,
     ) -> View:
         """Create an in-memory copy of a key or a range that is kept up to date.
@@ -145,6 +146,8 @@ class RecipeMethods(KeyValue):
             start: The first key of the range. Defaults to the start of the key space.
             end: The end of the range (exclusive). Defaults to the end of the key space.
             prefix: Select the keys with this prefix, instead of `start` and `end`.
+            max_staleness: Load the initial items from any replica that is at most this many seconds
+                behind; 0 allows any lag. The view can then be opened without a quorum.
             timeout: The deadline in seconds for each request that loads keys into the view. It is
                 also the default timeout of `View.wait_for`.
 
@@ -164,7 +167,7 @@ class RecipeMethods(KeyValue):
         )
         start = start_of("view", first, start, end, warning)
         watch = partial(self._recipes.watch, key, start=start, end=end, prefix=prefix)
-        return View(watch, self._caller, timeout)
+        return View(watch, self._caller, timeout, max_staleness)
 
     def lease(self, ttl: Duration = 10.0, *, cancel_on_loss: bool = False) -> Lease:
         """Create a lease that is renewed automatically during an `async with` block.

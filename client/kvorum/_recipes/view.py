@@ -31,6 +31,7 @@ from kvorum._errors import (
     Unavailable,
 )
 from kvorum._io.caller import Caller
+from kvorum._kv.key_value import as_staleness_ms
 from kvorum._kv.reentry_check import ReentryCheck
 from kvorum._kv.watch import Watch
 from kvorum._operations import as_bytes
@@ -55,8 +56,13 @@ class View(Mapping[bytes, Item]):
     """
 
     def __init__(
-        self, watch: Callable[..., Watch], caller: Caller, timeout: Duration | None
+        self,
+        watch: Callable[..., Watch],
+        caller: Caller,
+        timeout: Duration | None,
+        max_staleness: Duration | None,
     ) -> None:
+        self._staleness_ms_max = None if max_staleness is None else as_staleness_ms(max_staleness)
         self._caller = caller
         self._timeout = caller.seconds(timeout)
         self._make_watch = partial(watch, timeout=self._timeout)
@@ -75,7 +81,7 @@ class View(Mapping[bytes, Item]):
 
     async def __aenter__(self) -> Self:
         with self._reentry:
-            await self._load()
+            await self._load(self._staleness_ms_max)
         self._follower = asyncio.create_task(self._follow(), name="kvorum view")
         return self
 
@@ -97,9 +103,10 @@ class View(Mapping[bytes, Item]):
         if not follower.cancelled():
             follower.result()
 
-    async def _load(self) -> None:
+    async def _load(self, staleness_ms_max: int | None) -> None:
         """Read the view's whole key range from the cluster, then replace the cached items."""
         watch = self._make_watch()
+        watch._staleness_ms_max = staleness_ms_max
         items: dict[bytes, Item] = {}
         async for event in watch.present():
             _apply(items, event)
@@ -125,7 +132,7 @@ class View(Mapping[bytes, Item]):
     async def _reload(self) -> None:
         while True:
             try:
-                await self._load()
+                await self._load(None)  # a stale read could return older items than the view has
             except (Compacted, DeadlineExceeded, Locked, Unavailable):
                 await asyncio.sleep(RELOAD_PAUSE_SECONDS)
             else:

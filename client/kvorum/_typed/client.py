@@ -241,6 +241,7 @@ class TypedClient(Generic[T]):
         prefix: Bytes | None = None,
         start: Bytes | None = None,
         end: Bytes | None = None,
+        max_staleness: Duration | None = None,
         timeout: Duration | None = None,
     ) -> TypedView[T]:
         """Create an in-memory copy of one `key` or of a range that is kept up to date, like
@@ -255,7 +256,14 @@ class TypedClient(Generic[T]):
             async with kv.typed(JSON).view(prefix="config/") as config:
                 assert config["config/size"].value == 3
         """
-        view = self._client.view(key=key, prefix=prefix, start=start, end=end, timeout=timeout)
+        view = self._client.view(
+            key=key,
+            prefix=prefix,
+            start=start,
+            end=end,
+            max_staleness=max_staleness,
+            timeout=timeout,
+        )
         return TypedView(view, self._codec)
 
 

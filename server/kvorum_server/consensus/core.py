@@ -14,6 +14,7 @@ from kvorum_server.config import Config
 from kvorum_server.consensus.candidate import Candidate
 from kvorum_server.consensus.elections import Elections, Voter
 from kvorum_server.consensus.follower import Follower
+from kvorum_server.consensus.freshness import Freshness
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.log import Log
 from kvorum_server.consensus.quorum import halves
@@ -131,6 +132,7 @@ class ConsensusCore:
         self.commit = max(hard_state.commit, applied, self.log.start_index)
         self.leader: ReplicaId | None = None
         self.reads = ReadRounds(boot)
+        self.freshness = Freshness()
         self.disk_full = False
         self.watched = False
         self.rebuilding = rebuilding
@@ -532,6 +534,17 @@ class ConsensusCore:
             return True
         return self.leader is not None and self.elapsed <= self.config.election_ticks_max
 
+    @property
+    def fresh_at(self) -> int:
+        """The latest time (ms) at which the applied state was provably current, or 0."""
+        return self.freshness.fresh_at(self._applied)
+
+    def is_following(self, staleness_ms_max: int) -> bool:
+        """Return whether this replica follows a leader and is at most `staleness_ms_max` stale."""
+        if self.leader is None or self.leader == self.replica:
+            return False
+        return self.fresh_at > 0 and self.now_ms - self.fresh_at <= staleness_ms_max
+
     def is_caught_up(self, lag_ms_max: int) -> bool:
         """Return whether this replica has applied the entries that were committed more than
         `lag_ms_max` milliseconds ago. The result is an estimate for health checks.
@@ -560,9 +573,7 @@ class ConsensusCore:
             configuration=self.log.configuration,
             matched=leader.matched() if leader else {},
             log_bytes=self.log.bytes,
-            fresh_at=(
-                self.state.fresh_at(self._applied) if isinstance(self.state, Follower) else 0
-            ),
+            fresh_at=self.fresh_at,
             responsive_replicas=leader.health.responsive_replicas() if leader else frozenset(),
             full_replicas=leader.health.full_replicas() if leader else frozenset(),
             replicas_with_space=leader.health.replicas_with_space() if leader else frozenset(),

@@ -36,17 +36,10 @@ state machine data. Other followers wait for one timeout.
 class Follower:
     """Accepts the leader's entries and heartbeats, and campaigns when they stop."""
 
-    __slots__ = ("_announced", "_confirmed", "_fresh_at", "_reached_at", "_responded_at", "core")
+    __slots__ = ("_announced", "_reached_at", "_responded_at", "core")
 
     def __init__(self, core: "ConsensusCore") -> None:
         self.core = core
-        self._fresh_at = 0
-        self._confirmed: tuple[int, int] | None = None
-        """A (log index, time in ms) pair from a heartbeat of the leader, or None.
-
-        The log up to that index contains every write that was committed before that time. The
-        follower uses the pair to bound the staleness of its data.
-        """
         self._responded_at: int | None = None
         self._announced: tuple[int, int] | None = None
         """A commit index that the leader sent, and the time (ms) at which it arrived, or None.
@@ -55,18 +48,6 @@ class Follower:
         """
         self._reached_at = 0
 
-    def fresh_at(self, applied: int) -> int:
-        """Return the latest time (ms) as of which this follower's data is known to be up to date,
-        or 0 if no such time is known.
-
-        The follower has applied every write that was committed by that time. `applied` is its last
-        applied log index.
-        """
-        if self._confirmed is not None and self._confirmed[0] <= applied:
-            self._fresh_at = max(self._fresh_at, self._confirmed[1])
-            self._confirmed = None
-        return self._fresh_at
-
     def caught_up_at(self, applied: int) -> int:
         """Estimate how recent this follower's data is, for health checks. `applied` is the
         follower's last applied log index.
@@ -74,15 +55,14 @@ class Follower:
         Return the latest time (ms) at which the leader had committed nothing beyond `applied`, or 0
         if no such time is known.
 
-        The estimate ignores network delays. To limit the staleness of reads, use :meth:`fresh_at`
-        instead.
+        The estimate ignores network delays. Stale reads use ``Freshness`` instead.
         """
         if self._announced is not None and self._announced[0] <= applied:
             self._reached_at = self._announced[1]
             self._announced = None
         # `fresh_at` alone is not enough: it can stall under constant writes, when the
         # follower is always a few entries behind.
-        return max(self._reached_at, self.fresh_at(applied))
+        return max(self._reached_at, self.core.fresh_at)
 
     def tick(self) -> bool:
         """Start an election if the election timeout has expired, and return whether one started.
@@ -189,8 +169,7 @@ class Follower:
             #
             # The range check above excludes timestamps from before a restart of this follower,
             # which come from a different clock.
-            self.fresh_at(core.applied_index)
-            self._confirmed = self._confirmed or (request.commit, request.echo)
+            core.freshness.confirm(request.commit, request.echo, core.applied_index, core.log_time)
         response = HeartbeatResponse(
             core.term,
             request.round,

@@ -72,6 +72,7 @@ class Leader:
         self._transfer_ends_at = 0
         self._replication_due = False
         self._confirmed_index = 0
+        self._round_started_at = 0
         self._durable = 0
         self._durable_at = self._busy_at = core.ticks
         self._heartbeat_at = core.now_ms
@@ -534,7 +535,7 @@ class Leader:
 
     def _start_freshness_round(self) -> None:
         """Start a round of heartbeats that confirms leadership (Raft's ReadIndex), although no
-        reads are waiting. Followers use the confirmation to bound the staleness of their data.
+        reads are waiting. Replicas use the confirmation to bound the staleness of their data.
 
         Do nothing if a round is in flight, or if no follower has responded since the last completed
         round started.
@@ -550,6 +551,7 @@ class Leader:
     def _start_round(self) -> None:
         core = self.core
         core.reads.start(core.commit, core.replica)
+        self._round_started_at = core.now_ms
         if core.reads.has_reads:
             self._busy_at = core.ticks
         for progress in self.followers.values():
@@ -588,6 +590,9 @@ class Leader:
             # sent before that moment. Once the follower has applied `reads.index`, its data is
             # therefore up to date as of that timestamp.
             self._confirmed_index = core.reads.index
+            core.freshness.confirm(
+                core.reads.index, self._round_started_at, core.applied_index, core.log_time
+            )
             for progress in self.followers.values():
                 progress.confirmed_at = progress.round_started_at
 

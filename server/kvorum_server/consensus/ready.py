@@ -134,12 +134,7 @@ class Status:
     """
     log_bytes: int
     fresh_at: int = 0
-    """On a follower: the latest time as of which its data is known to be up to date, or 0 if no
-    such time is known.
-
-    The follower has applied every entry that any leader had committed before that time. The time is
-    in milliseconds on the follower's monotonic clock.
-    """
+    """The latest time (monotonic ms) at which the applied state was provably current, or 0."""
     responsive_replicas: frozenset[ReplicaId] = frozenset()
     """On the leader: itself and the replicas that responded recently. A crashed or partitioned
     replica drops out after an election timeout, even if its connection remains open.

@@ -6,7 +6,8 @@ replica.
 
 A replica that has lost contact with the catalog's leader may not learn that a permission was
 revoked. If auth is enabled, the node therefore rejects requests after ``STALE_MS_MAX`` without
-contact.
+contact. It still serves stale reads of groups that have not changed since then: they return only
+data that the user could already read from this node.
 """
 
 from collections.abc import Mapping
@@ -17,6 +18,7 @@ from kvorum_proto.command_pb2 import (
     UNAVAILABLE,
     Error,
     Grant,
+    Query,
     RevokedCertificate,
     Role,
     User,
@@ -84,6 +86,8 @@ class Access:
         self._requires_tls = requires_tls
         self._fresh_at: int | None = None
         self._now = 0
+        self._readable_revisions: dict[GroupId, int] = {}
+        """The revision of each partition shortly before the permissions became stale."""
         self._compiled: dict[int, Permissions] = {}
         self._compiled_of: AccountTable | None = None
         self._compiled_version = 0
@@ -94,8 +98,14 @@ class Access:
         """
         self._now = now
         replica = self._replicas.get(CATALOG_GROUP)
-        if replica is not None and (replica.is_leader or replica.is_fresh(FRESH_MS)):
+        if replica is not None and (replica.is_leader or replica.consensus.is_following(FRESH_MS)):
             self._fresh_at = now
+        elif self.is_enforced and not self._is_stale:
+            self._readable_revisions = {
+                group: one.machine.status().revision
+                for group, one in self._replicas.items()
+                if group != CATALOG_GROUP
+            }
 
     @property
     def version(self) -> tuple[int, bool]:
@@ -312,7 +322,8 @@ class Access:
         if not self.is_enforced:
             return None
         identity = request.identity
-        permissions = self.permissions(identity)
+        allow_stale = self._is_stale and self._reads_only_old_data(request, replica)
+        permissions = self.permissions(identity, allow_stale=allow_stale)
         if isinstance(permissions, Error):
             return permissions
         is_catalog = replica.group == CATALOG_GROUP
@@ -325,6 +336,13 @@ class Access:
             partial(self.auditor.denied, request.connection, identity),
             self.config,
             user.name if user is not None and user.HasField("password") else "",
+        )
+
+    def _reads_only_old_data(self, request: Proposed | Queried, replica: Replica) -> bool:
+        return (
+            isinstance(request, Queried)
+            and all(query.consistency == Query.STALE for query in request.queries)
+            and replica.machine.status().revision == self._readable_revisions.get(replica.group)
         )
 
     def check_watch(

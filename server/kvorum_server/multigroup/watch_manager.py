@@ -342,7 +342,7 @@ class WatchManager:
             return False
         replica = self._replicas[group]
         replica.at(now)
-        if replica.is_leader or replica.is_fresh(silence_ms // 2):
+        if replica.is_leader or replica.consensus.is_following(silence_ms // 2):
             self._fresh_at[group] = now
             return False
         return elapsed > silence_ms

@@ -191,8 +191,8 @@ class Requests:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
             if stale and query.staleness_ms_max and replica.is_leader:
                 # A leader may have been deposed, or may not know the earlier commits yet. Only a
-                # read round proves that it is up to date.
-                stale = False
+                # read round proves that it is up to date, so start one if the last is too old.
+                stale = replica.is_fresh(query.staleness_ms_max)
             if stale:
                 rejection = self._check_stale_read(query.staleness_ms_max)
             else:

@@ -60,11 +60,16 @@ class RestApi:
         self._guard = guard
         self._logins = logins
         self._hosts = hosts
-        ranges, read = Ranges(node, gateway.streams), Operation(get_key, ("revision",))
+        ranges, read = (
+            Ranges(node, gateway.streams),
+            Operation(get_key, ("revision", "max_staleness")),
+        )
         watch_parameters = ("key", "prefix", "from_revision", "present", "last_event_id")
         self.operations: Mapping[str, Mapping[str, Operation]] = {
             "/v1/kv": {
-                "GET": Operation(ranges.list_keys, ("prefix", "after", "limit", "keys_only"))
+                "GET": Operation(
+                    ranges.list_keys, ("prefix", "after", "limit", "keys_only", "max_staleness")
+                )
             },
             "/v1/kv/*": {
                 "GET": read,

@@ -19,7 +19,11 @@ async def get_key(call: RestCall) -> web.StreamResponse:
     """Handle GET and HEAD: respond with the key's value, and with its revision as the ETag."""
     key, preconditions = _key_of(call), Preconditions(call.request)
     with _in_flight(call, len(key)):
-        item = await call.client.get(key, revision=call.parameters.integer("revision"))
+        item = await call.client.get(
+            key,
+            revision=call.parameters.integer("revision"),
+            max_staleness=call.parameters.seconds("max_staleness"),
+        )
     if item is None:
         raise _not_found(key)
     tag = {"ETag": entity_tag(item.mod_revision)}

@@ -16,7 +16,7 @@ from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate
 from kvorum_server.gateway.gateway import LocalNode
 from kvorum_server.gateway.open_streams import OpenStreams
-from kvorum_server.gateway.store import PAGE_BYTES, PAGES_PER_NODE
+from kvorum_server.gateway.store import PAGE_BYTES, PAGES_PER_NODE, PageSource
 from kvorum_server.gateway.subscription import (
     EventEncoder,
     Subscriber,
@@ -46,12 +46,12 @@ class Ranges:
         self._node = node
         self._streams = streams
         self._encoder = EventEncoder(encode_events)
-        self._page_slots = defaultdict[tuple[int, ...], asyncio.Semaphore](
+        self._page_slots = defaultdict[PageSource, asyncio.Semaphore](
             partial(asyncio.Semaphore, PAGES_PER_NODE)
         )
         """Semaphores that limit how many pages of keys are read concurrently.
 
-        The dictionary key is the tuple of the partitions that a request reads from.
+        Stale reads have their own, so that they do not queue behind reads that wait for a leader.
         """
 
     async def list_keys(self, call: RestCall) -> web.StreamResponse:
@@ -60,6 +60,7 @@ class Ranges:
         prefix, after = parameters.key("prefix") or b"", parameters.key("after")
         limit = parameters.integer("limit", LIMIT_DEFAULT, LIMIT_MAX)
         keys_only = parameters.flag("keys_only")
+        max_staleness = parameters.seconds("max_staleness")
         start, end = range_of(None, None, prefix)
         if after and not after.startswith(prefix):
             raise InvalidRequest(
@@ -68,11 +69,15 @@ class Ranges:
             )
         with requester.limits.scans.hold(requester.connection, requester.identity):
             groups = (await call.client.caller.table("scan", None)).groups_of_range(start, end)
-            async with self._page_slots[groups]:
+            async with self._page_slots[groups, max_staleness is not None]:
                 start = after + b"\0" if after else start
                 # An end of one zero byte means that the range has no end.
                 scan = call.client.scan(
-                    start, None if end == b"\0" else end, limit=limit + 1, keys_only=keys_only
+                    start,
+                    None if end == b"\0" else end,
+                    limit=limit + 1,
+                    keys_only=keys_only,
+                    max_staleness=max_staleness,
                 )
                 items, has_more = await _first_page(scan, limit)
         document: dict[str, object] = {
@@ -81,6 +86,8 @@ class Ranges:
         headers = {"Content-Type": "application/json"}
         if has_more:
             query = {"prefix": prefix, "after": items[-1].key, "limit": limit}
+            if max_staleness is not None:
+                query["max_staleness"] = parameters.key("max_staleness")
             flag = "&keys_only=true" if keys_only else ""
             document["next"] = f"/v1/kv?{urlencode(query, safe='/')}{flag}"
         body = json_line(document)
@@ -149,7 +156,7 @@ class Ranges:
         """Send the items in `pages` as ``put`` events, only as fast as the client reads them."""
         while True:
             await call.exchange.wait_for_capacity(PAGE_BYTES)
-            async with self._page_slots[groups]:
+            async with self._page_slots[groups, False]:
                 if not call.exchange.can_send(PAGE_BYTES):
                     continue
                 page = await anext(pages, None)
