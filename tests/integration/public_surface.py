@@ -26,7 +26,8 @@ def parameters(path, function):
         if one.kind is not one.POSITIONAL_ONLY:
             yield f"{path}({one.name}=)"
         if one.kind is not one.KEYWORD_ONLY:
-            yield f"{path}({one.name}) at {position}"
+            # `first` is the positional form of `start`.
+            yield f"{path}({'start' if one.name == 'first' else one.name}) at {position}"
         if one.default is one.empty:
             required.append(one.name)
         else:
@@ -85,7 +86,7 @@ def facts():
         for name in module.__all__:
             yield from python_names(f"{module.__name__}.{name}", getattr(module, name))
     yield from commands("kvorum", cli)
-    yield from (f"exit code {code.name} = {code.value}" for code in Exit)
+    yield from (f"exit code {code.value}" for code in Exit)
     yield from (f"server option {option.name}" for option in dataclasses.fields(Config))
     for module in pkgutil.iter_modules(kvorum_proto.__path__):
         if module.name.endswith("_pb2"):
