@@ -156,10 +156,10 @@ async def test_streams_without_a_message_are_bounded(tmp_path: Path) -> None:
 
 
 async def test_large_requests_of_endless_calls_are_bounded(tmp_path: Path) -> None:
-    unknown_field = b"\x7a\x80\x80\x80\x01" + bytes(2 * MIB)
+    unknown_field = b"\x7a\x80\x80\x0c" + bytes(192 << 10)
     async with check_bounded(tmp_path, 2 * REQUESTS_MIB) as harness:
         clients = await harness.connect(4)
-        for client in clients * 50:
+        for client in clients * 300:
             await upload(client, client.start(HEALTH_WATCH), message(unknown_field), end=True)
         for client in clients:
             await client.round_trip()  # the last upload may have evicted another client's call

@@ -18,6 +18,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import kv_pb2 as kv
 from kvorum_proto import store_pb2 as store
+from kvorum_server.http.bodies import UNSUPPORTED_ENCODINGS
 from tests.integration.test_grpc_bounds import memory_mib
 from tests.integration.test_revoked_calls import logged_in
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
@@ -234,7 +235,8 @@ def test_compressed_body_is_accepted_only_if_it_is_whole(target: Target, name, e
     path, body = "/api/key?key_base64=eg==&revision=0", encode(value)
     for invalid in (body[:-1], body[:5000], body + b"x", value[:100], b""):
         assert target.http("PUT", path, invalid, headers)[0] == 400
-    assert target.http("PUT", path, body, {"Content-Encoding": "br"})[0] == 400
+    for other in UNSUPPORTED_ENCODINGS:
+        assert target.http("PUT", path, body, {"Content-Encoding": other})[0] == 400
     assert target.http("PUT", path, body, headers)[0] == 200
     assert target.http("GET", "/v1/kv/z") == (200, value)
     _, deleted = target.http("POST", "/v3/kv/deleterange", encode(b'{"key":"eg=="}'), headers)

@@ -185,14 +185,7 @@ def admit(
     # or the client merely encodes differently.
     is_unchanged = batch.SerializeToString() == commands
     if not is_unchanged and _has_unknown_fields(CommandBatch.FromString(commands)):
-        for position, submission in enumerate(CommandBatch.FromString(commands).submissions):
-            if _has_unknown_fields(submission):
-                rejections[position] = error_result(
-                    MALFORMED,
-                    "the command has fields that this cluster does not support at its current "
-                    "feature level; use a client of the cluster's version, or upgrade the "
-                    "cluster and raise its level with 'kvorum cluster level'",
-                )
+        rejections |= _reject_unknown_fields(commands)
         if not rejections:
             return _all_malformed(
                 ids, "the CommandBatch has unknown fields; use a client of the cluster's version"
@@ -228,6 +221,17 @@ def _clear_oversized(submissions: list[Submission], config: Config) -> dict[int,
             rejections[position] = Result(error=error).SerializeToString()
             submission.Clear()
     return rejections
+
+
+def _reject_unknown_fields(commands: bytes) -> dict[int, bytes]:
+    error = error_result(
+        MALFORMED,
+        "the command has fields that this cluster does not support at its current "
+        "feature level; use a client of the cluster's version, or upgrade the "
+        "cluster and raise its level with 'kvorum cluster level'",
+    )
+    submissions = CommandBatch.FromString(commands).submissions
+    return {index: error for index, one in enumerate(submissions) if _has_unknown_fields(one)}
 
 
 def _needs_no_space(submission: Submission) -> bool:
