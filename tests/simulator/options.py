@@ -125,8 +125,8 @@ class Options:
     It is used only in runs with several key partitions. If it is not 0, the replicas must be
     balanced across the members at the end of the run.
     """
-    resizes: float
-    """The fraction of membership changes that set the replicas to ``replicas`` or more."""
+    resize_every: int
+    """The mean interval between changes of the number of replicas, to ``replicas`` or more."""
     transfer_every: int
     auth_toggle_every: int
     """The mean time in microseconds between two commands that randomly enable or disable auth.
@@ -436,7 +436,7 @@ def _draw_faults(faults: Draw) -> dict[str, Any]:
         "restore_every": faults.rare(0.2, 500, 4000),
         "change_every": faults.rare(0.4, 300, 2500),
         "drains": 0.0,
-        "resizes": 0.0,
+        "resize_every": 0,
         "core_first": faults.generator.random() < 0.5,
     }
 

@@ -541,7 +541,7 @@ def changing_replicas(options: Options) -> Options:
         moving,
         config=replace(moving.config, initial_level=0),
         replicas=2,
-        resizes=0.5,
+        resize_every=300 * MILLISECOND,
         # These rely on a prediction of each group's future voters.
         flip_every=0,
         corrupt_rows_every=0,

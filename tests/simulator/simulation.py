@@ -173,7 +173,7 @@ class Simulation:
             if not client.idle:
                 return f"client {client.endpoint} is still waiting: {client.describe()}"
         missing = self.nemesis.operator.missing() if core is None else ""
-        if not missing and core is None and (self.options.drains or self.options.resizes):
+        if not missing and core is None and (self.options.drains or self.options.resize_every):
             missing = describe_imbalance(self.cluster)
         return missing or self.cluster.converged(core)
 

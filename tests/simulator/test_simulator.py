@@ -11,6 +11,7 @@ import pytest
 
 from tests.simulator.__main__ import main
 from tests.simulator.options import draw_options
+from tests.simulator.profiles import changing_replicas
 from tests.simulator.scenarios.registry import run_scenario
 from tests.simulator.selection import selected
 from tests.simulator.simulation import Simulation, replay_command, report_on, run_seed
@@ -98,3 +99,13 @@ def test_report_of_an_exception_group_names_the_inner_exceptions() -> None:
 
     report = report_on(1, Simulation(1, draw_options(1)), fail)
     assert report.failure == "ValueError: first; TypeError: second"
+
+
+@pytest.mark.slow
+def test_changing_the_number_of_replicas_violates_no_invariant() -> None:
+    for report in (
+        run_seed(5, profile=changing_replicas),
+        run_scenario("counting", 5, profile=changing_replicas),  # several partitions
+    ):
+        assert not report.failure, report.details
+        assert report.facts["operator: replicas"]

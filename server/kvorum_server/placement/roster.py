@@ -23,7 +23,11 @@ from kvorum_proto.command_pb2 import (
     Seat,
 )
 from kvorum_proto.peer_pb2 import Bootstrap
-from kvorum_server.placement.bootstrap import CATALOG_VOTERS_MAX, initial_configurations
+from kvorum_server.placement.bootstrap import (
+    CATALOG_VOTERS_MAX,
+    REPLICAS_LEVEL,
+    initial_configurations,
+)
 from kvorum_server.state_machine import CatalogRejection
 from kvorum_server.types import CATALOG_GROUP, GroupId, NodeId
 
@@ -317,9 +321,20 @@ class Roster:
         if self.is_spread and not member.learner:
             self._check_capacity_without(member)
         self.expected.pop(name, None)
+        if not self.is_spread and not member.learner and level >= REPLICAS_LEVEL:
+            self._pass_on_seat(member, version)
         # With several partitions, the member keeps its replicas until the catalog leader has moved
         # them to other nodes (see `planner.py`).
         self._take_seats(member, version, immediately=not self.is_spread)
+
+    def _pass_on_seat(self, member: MemberInfo, version: int) -> None:
+        """Assign the replica of `member` to a member that has none, preferably in the same zone."""
+        for placement in self.partitions:
+            seated = {seat.identity for seat in placement.seats}
+            unused = [one for one in self.eligible() if one.identity not in seated]
+            if unused:
+                successor = min(unused, key=lambda one: one.zone != member.zone)
+                self._seat(placement, successor.identity, ExpectedMember(), member, version)
 
     def drain(self, command: DrainMember) -> None:
         """Mark the cluster member ``command.name`` as draining: its partition replicas move to

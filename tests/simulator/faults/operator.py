@@ -79,6 +79,8 @@ class Operator:
         if every:
             self._schedule.every(every, self._begin_task)
             self._cluster.scheduler.after(RETRY_INTERVAL, self._work)
+        if every := self._cluster.options.resize_every:
+            self._schedule.every(every, self._set_replicas)
 
     def pause(self) -> None:
         """Send no commands until ``finish`` is called."""
@@ -155,10 +157,6 @@ class Operator:
             return
         staying = self._staying(roster)
         voters = [info for info in staying if not info.learner and not info.draining]
-        resizes = self._cluster.options.resizes
-        if resizes and self._schedule.chance(resizes):
-            self._set_replicas(self._generator.randint(self._cluster.options.replicas, len(voters)))
-            return
         if self._schedule.chance(self._cluster.options.drains):
             draining = [info for info in staying if info.draining]
             if len(voters) > VOTERS_MIN and not (draining and self._schedule.chance(0.5)):
@@ -257,15 +255,12 @@ class Operator:
         action = "fill" if undo else "drain"
         self._add_task(Task(f"{action} {info.name}", Submission(drain_member=command), is_done))
 
-    def _set_replicas(self, replicas: int) -> None:
-        """Set the number of replicas. The next task may start before any replica has moved."""
-        self._add_task(
-            Task(
-                f"replicas {replicas}",
-                Submission(set_replicas=SetReplicas(replicas=replicas)),
-                lambda roster: roster.replicas(self._cluster.options.replicas) == replicas,
-            )
-        )
+    def _set_replicas(self) -> None:
+        """Request a random number of replicas once, even while other changes are in progress."""
+        replicas = self._generator.randint(self._cluster.options.replicas, VOTERS_MAX - 1)
+        if self.send(Submission(set_replicas=SetReplicas(replicas=replicas))):
+            self._cluster.count("operator: replicas")
+            self._cluster.trace.note("operator", f"replicas {replicas}")
 
     def _replace(self, info: MemberInfo, new_name: str, *, is_required: bool = False) -> None:
         node = self._newcomer(new_name)

@@ -97,6 +97,15 @@ def test_lowering_keeps_the_replicas_that_already_vote() -> None:
     assert voters(catalog.machine.roster, 1) == [1, 2, 3]
 
 
+@pytest.mark.parametrize(
+    ("level", "name", "remaining"), [(6, "n2", [1, 3, 5]), (6, "n4", [1, 2, 3]), (5, "n2", [1, 3])]
+)
+def test_replica_of_a_removed_member_moves_to_an_unused_one(level, name, remaining) -> None:
+    catalog = catalog_of("abcab", replicas=3, level=level)
+    catalog.do(wire.Submission(remove_member=wire.RemoveMember(name=name)))
+    assert voters(catalog.machine.roster, 1) == remaining
+
+
 def test_requested_number_limits_removals_and_survives_a_recovery() -> None:
     catalog = catalog_of("aaaaa", replicas=3, partitions=2)
     catalog.do(set_replicas(5))
