@@ -206,6 +206,13 @@ class CleanupRequested:
 
 
 @dataclass(frozen=True, slots=True)
+class DiscardRequested:
+    """An operator requests the space of the stranded replicas of `groups` (see ``stranded``)."""
+
+    groups: tuple[GroupId, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class CheckpointRequested:
     """An operator requests a checkpoint, which flushes the state to disk and truncates the log."""
 
@@ -233,6 +240,7 @@ Event = (
     | TransferRequested
     | StateCheckRequested
     | CleanupRequested
+    | DiscardRequested
     | CheckpointRequested
     | Stopping
 )

@@ -12,9 +12,11 @@ from collections.abc import Callable, Mapping
 from google.protobuf.message import DecodeError
 
 from kvorum_proto.cluster_pb2 import ReclaimProgress, ReclaimRequest
-from kvorum_server.events import CheckpointRequested, CleanupRequested, Event
+from kvorum_server.events import CheckpointRequested, CleanupRequested, DiscardRequested, Event
 from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.multigroup.stranded import STRANDED_MS, is_stranded
 from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.rows import MetaRow
 from kvorum_server.transport.context import ServicerContext
 from kvorum_server.transport.status import Status
 
@@ -94,9 +96,36 @@ class ReclaimService:
         group's history up to the given revision. Return an error if that takes longer than
         CATCH_UP_SECONDS.
         """
+        if self._manager.disk_full:
+            # The leader may send the compaction only after this node has freed some space.
+            await asyncio.shield(self._schedule_run())
+            await self._discard_stranded()
         if error := await self._catch_up(revisions):
             return error
         return await asyncio.shield(self._schedule_run())
+
+    async def _discard_stranded(self) -> None:
+        """Discard the state of the replicas that stay stranded, if that can free enough space."""
+        manager, loop = self._manager, asyncio.get_running_loop()
+        # A leader that has failed must be noticed before anything is discarded.
+        election_ms = manager.config.election_ticks_max * manager.config.tick_ms
+        deadline = loop.time() + (STRANDED_MS + election_ms) / 1000
+        followers = [(one, one.applied) for one in manager.replicas.values() if not one.is_leader]
+        while followers and manager.disk_full and (left := deadline - loop.time()) > 0:
+            await asyncio.sleep(min(left, POLL_SECONDS))
+        free_bytes = self._free_bytes() + self._engine.stats().disk_bytes
+        stranded = {
+            one.space: one
+            for one, applied in followers
+            if one.applied == applied and is_stranded(one) and free_bytes >= one.resume_bytes
+        }
+        self._post(DiscardRequested(tuple(one.group for one in stranded.values())))
+        deadline = loop.time() + CATCH_UP_SECONDS
+        for space, replica in stranded.items():
+            while is_stranded(replica) and self._engine.get(MetaRow.key(space)):
+                if loop.time() >= deadline:
+                    return
+                await asyncio.sleep(POLL_SECONDS)
 
     def check_quota(self) -> None:
         """Start freeing disk space in the background if the storage quota is exceeded.
@@ -188,7 +217,11 @@ class ReclaimService:
         started = checkpoints.started
         self._post(CheckpointRequested())
         while checkpoints.finished <= started:
-            if not self._engine.can_flush(self._free_bytes()):
+            # A running flush makes the quick check fail, because its rows count twice.
+            if not (
+                self._engine.can_flush(self._free_bytes())
+                or await asyncio.to_thread(self._engine.flush_if_it_fits)
+            ):
                 return False
             await asyncio.sleep(POLL_SECONDS)
         return await asyncio.to_thread(self._engine.compact, self._free_bytes)

@@ -69,12 +69,16 @@ class Cleaner:
 
     __slots__ = (
         "_cleared_revision",
+        "_copied_bytes",
+        "_copied_for",
         "_cursor",
         "_cursor_key",
         "_event_prefix",
         "_history_prefix",
         "_last_kept",
         "_overlay",
+        "copy_bytes_max",
+        "visited_revision",
     )
 
     def __init__(self, space: int, overlay: Overlay) -> None:
@@ -84,6 +88,13 @@ class Cleaner:
         self._cursor_key = table_prefix(space, Table.META) + CLEARED
         self._cursor = overlay.get(self._cursor_key) or b""
         self._cleared_revision = 0
+        self._copied_bytes = self._copied_for = 0
+        self.copy_bytes_max = 0
+        """The limit on the values copied out of events per compaction, or 0. At the limit, the
+        cleanup waits for the next compaction.
+        """
+        self.visited_revision = 0
+        """The last compacted revision whose cleanup has finished or reached that limit."""
         self._last_kept = b""
         """The storage key of the last row of watch events that the cleaner has visited and kept.
 
@@ -103,6 +114,11 @@ class Cleaner:
         assert compacted_revision > self._cleared_revision, (
             "the compacted revision must not decrease"
         )
+        if self._copied_for != compacted_revision or not self.copy_bytes_max:
+            self._copied_for, self._copied_bytes = compacted_revision, 0
+        if self._copied_bytes > self.copy_bytes_max:
+            self.visited_revision = compacted_revision
+            return False
         start = self._event_prefix + self._cursor
         # An event row holds events of one log entry, and its key starts with the last revision of
         # that entry. Process the rows up to and including `compacted_revision`. Keep the rows of
@@ -121,10 +137,10 @@ class Cleaner:
             else:
                 self._last_kept = key
             # A row is always processed whole, so the batch may exceed `events_max`.
-            if cleared >= events_max:
+            if cleared >= events_max or 0 < self.copy_bytes_max < self._copied_bytes:
                 break
         else:
-            self._cleared_revision = compacted_revision
+            self._cleared_revision = self.visited_revision = compacted_revision
         if last_key is not None:
             # Save the position together with the deletions. Without a saved position, every batch
             # would have to skip the storage engine's tombstones for rows deleted earlier.
@@ -161,6 +177,7 @@ class Cleaner:
                 # event that replaced it.
                 if superseding_revision > compacted_revision:
                     overlay.put(history_key, INLINE + version)
+                    self._copied_bytes += len(version)
         return len(found)
 
 

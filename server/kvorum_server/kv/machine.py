@@ -40,6 +40,7 @@ from kvorum_server.kv.admission import Admission
 from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
+from kvorum_server.kv.delete_pacing import DeletePacing
 from kvorum_server.kv.footprint import PLAIN_WRITES
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import (
@@ -118,6 +119,7 @@ class KvMachine:
         "changes",
         "effort",
         "hash_due",
+        "pacing",
     )
 
     def __init__(
@@ -169,6 +171,7 @@ class KvMachine:
         self._sessions = SessionTable(space, overlay, config)
         self._request_ids = RequestIds(space, overlay, config)
         self._cleaner = Cleaner(space, overlay)
+        self.pacing = DeletePacing(self._versions, self._cleaner)
         self._retention = Retention(config)
         self._retention.load(overlay, space, meta.compacted_revision, meta.revision)
         self._limits = NO_LIMITS
@@ -176,10 +179,10 @@ class KvMachine:
         self.hash_due = False
         self.effort = 0
         self._handlers = self._make_handlers()
-        self._session_handlers: dict[str, Callable[[Any, int], bytes]] = {
-            "session_open": self._open_session,
-            "session_close": self._close_session,
-        }
+        self._session_handlers = self._make_session_handlers()
+
+    def _make_session_handlers(self) -> dict[str, Callable[[Any, int], bytes]]:
+        return {"session_open": self._open_session, "session_close": self._close_session}
 
     def _make_handlers(self) -> dict[str, Callable[[Any], bytes]]:
         """Return a mapping from each command type, such as "put", to its handler function."""
@@ -216,7 +219,7 @@ class KvMachine:
         """Validate the command `submission` before it is appended to the log. Return the error that
         rejects it, or None if it is valid.
         """
-        return self._admission.admit(submission)
+        return self._admission.admit(submission) or self.pacing.admit(submission)
 
     def must_yield(self, submissions: Sequence[Submission], log_time: int) -> list[int]:
         """Return the indexes of the new commands in `submissions` that must not run yet, because an
@@ -511,10 +514,12 @@ class KvMachine:
         """Return the due commands for compaction, lease expiry and transaction record cleanup."""
         versions, due = self._versions, []
         revision = self._retention.due(log_time, versions.revision, versions.compacted_revision)
+        if self.pacing.revision > versions.compacted_revision:
+            revision = versions.revision
         if revision is not None:
             due.append(Submission(compact=Compact(revision=revision)))
         leases = self._leases.due(log_time)
-        if leases:
+        if leases and not self.pacing.is_paused:
             due.append(Submission(lease_expire=LeaseExpire(leases=leases)))
         elif self._leases and log_time - self._stamp >= TIMESTAMP_INTERVAL_MS:
             due.append(timestamp_command())

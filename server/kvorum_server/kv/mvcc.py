@@ -55,6 +55,9 @@ FIRST_KEY = b"\x01"
 FIRST_REVISION = 1
 """The revision of an empty group."""
 
+DELETION_BYTES = 128
+"""The approximate size of the event and two history rows of a delete, without key and value."""
+
 
 class Versions:
     """Writes and deletes the keys of one Raft group and assigns their revisions. Replaced versions
@@ -89,6 +92,7 @@ class Versions:
         "_undo",
         "added",
         "compacted_revision",
+        "deletion_bytes",
         "recent",
         "replaced",
         "revision",
@@ -127,6 +131,8 @@ class Versions:
         """The net number of user keys added since this object was created."""
         self.superseded_bytes = 0
         """The total size of the versions overwritten or deleted since this object was created."""
+        self.deletion_bytes = 0
+        """The total size that deletes have added to the history since this object was created."""
         self.recent: list[list[bytes]] | None = None
         """The events of the latest log entries, buffered for watches. None if there are no watches.
         """
@@ -303,6 +309,8 @@ class Versions:
         revision = self.revision + 1
         assert previous <= revision, "the deleted version is from a future revision"
         self._supersede(escaped, old, previous, revision, chunk, offset)
+        copied = len(old) if previous <= self.compacted_revision else 0
+        self.deletion_bytes += DELETION_BYTES + 3 * len(key) + copied
         self._record(key, b"", previous, 0, 0, 0)
         tombstone = self._history_prefix + escaped + REVISION.pack(revision)
         self._set_current(current, old, None)

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 FULL_DISK_MS = 1000
 """Interval between checkpoints while the disk is full."""
 
+PAUSED_MS = 5000
+"""The same interval while the history of recent deletes is about to be deleted."""
+
 Action = Callable[[Outbox], None]
 """A callback to run when a flush of the storage engine completes."""
 
@@ -58,7 +61,7 @@ class Checkpoints:
         self._begun_at: int | None = None
         self._is_overdue = False
         self._has_rows = False
-        self._is_disk_full = False
+        self._is_disk_full = self._deletes_are_paused = False
         self._is_requested = False
         self.started = self.finished = 0
         """Counters of the checkpoints since the node started: ``started`` counts those that have
@@ -71,13 +74,16 @@ class Checkpoints:
         """
         self._is_requested = True
 
-    def check_logs(self, *, disk_full: bool) -> None:
+    def check_logs(self, *, disk_full: bool, deletes_are_paused: bool) -> None:
         """Request a checkpoint if any Raft log needs to be compacted. Called once per timer tick.
 
         A checkpoint flushes the applied state to disk, which allows the applied log entries to be
         deleted.
         """
         self._is_disk_full = disk_full
+        # Between two steps of deletes, a flush contains no copies of deleted values.
+        self._is_requested |= self._deletes_are_paused and not deletes_are_paused
+        self._deletes_are_paused = deletes_are_paused
         # A log needs to be compacted in two cases:
         # - It exceeds `log_bytes_max`, and so accepts no new entries. Check its actual size,
         #   because `_log_bytes` omits the entries that were loaded at startup or were unapplied at
@@ -131,13 +137,14 @@ class Checkpoints:
         if self._begun_at is None:
             self._begun_at = now
         config = self._config
+        full_disk_ms = PAUSED_MS if self._deletes_are_paused else FULL_DISK_MS
         due = (
             self._log_bytes >= min(config.checkpoint_bytes, config.log_bytes_max)
             or self._log_entries >= config.checkpoint_entries
             or (self._log_entries > 0 and now - self._begun_at >= config.checkpoint_age_ms)
             or self._is_overdue
             or self._is_requested
-            or (self._is_disk_full and self._has_rows and now - self._begun_at >= FULL_DISK_MS)
+            or (self._is_disk_full and self._has_rows and now - self._begun_at >= full_disk_ms)
         )
         if not due or self._wanted:
             return

@@ -3,6 +3,7 @@
 from bisect import bisect_right
 from collections.abc import Mapping
 
+from kvorum_server.kv.machine import KvMachine
 from kvorum_server.replica.replica import Replica
 from kvorum_server.types import GroupId
 
@@ -29,3 +30,14 @@ class HistoryCleanup:
                 return True
         self.finished += 1
         return False
+
+    def pace_deletes(self, spare_bytes: int) -> bool:
+        """Update each partition's ``DeletePacing``. Return whether any deletes are paused."""
+        is_paused = False
+        for replica in self._replicas.values():
+            machine = replica.machine
+            if isinstance(machine, KvMachine) and not replica.consensus.rebuilding:
+                share = spare_bytes // len(self._replicas)
+                machine.pacing.update(share if replica.quorum_is_full() else None)
+                is_paused |= machine.pacing.is_paused
+        return is_paused

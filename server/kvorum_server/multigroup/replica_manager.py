@@ -18,6 +18,7 @@ from kvorum_server.events import (
     Bootstrapped,
     CheckpointRequested,
     CleanupRequested,
+    DiscardRequested,
     Disconnected,
     Effects,
     Event,
@@ -46,6 +47,7 @@ from kvorum_server.multigroup.membership import MembershipManager, SecretSource
 from kvorum_server.multigroup.plaintext_peers import PlaintextPeers
 from kvorum_server.multigroup.replica_registry import ReplicaRegistry
 from kvorum_server.multigroup.storage_quota import StorageQuota
+from kvorum_server.multigroup.stranded import discard_state
 from kvorum_server.multigroup.tick_skipper import TickSkipper
 from kvorum_server.multigroup.watch_manager import WatchManager
 from kvorum_server.multigroup.writes import Writes
@@ -394,6 +396,10 @@ class ReplicaManager:
                 self._transfer(event.group, event.target)
             case CleanupRequested():
                 self.cleanup.advance()
+            case DiscardRequested():
+                for replica in self._activate_all():
+                    if replica.group in event.groups:
+                        discard_state(replica, self._overlay.engine, outbox)
             case CheckpointRequested():
                 self.checkpoints.request()
             case StateCheckRequested():
@@ -551,7 +557,8 @@ class ReplicaManager:
                 leave_full_disk(self._activate(replica), self.peers)
         if self.cleanup.advance():
             self._skipper.stay_awake()
-        self.checkpoints.check_logs(disk_full=self.disk_full)
+        is_paused = self.cleanup.pace_deletes(min(free_bytes, reserve))
+        self.checkpoints.check_logs(disk_full=self.disk_full, deletes_are_paused=is_paused)
         if self.stopping:
             self._hand_over()
         else:

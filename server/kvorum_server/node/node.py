@@ -193,6 +193,8 @@ class Node:
         )
         resources.callback(opened.close)
         resources.callback(self._close_engine, engine)
+        engine.guard_writes(opened.disk.free_bytes)
+        self._flush_if_it_fits = engine.flush_if_it_fits
         self._directory_monitor = DirectoryMonitor(self.config.data)
         if opened.damage is not None:
             self._log.error(
@@ -579,7 +581,16 @@ class Node:
 
     def flush(self, done: Callable[[], None]) -> None:
         """Flush the storage engine to disk in a background thread, then call `done()`."""
-        self._flush_worker.submit(self.core.engine.flush, done)
+        flushed: list[bool] = []
+
+        def finish() -> None:
+            if flushed[0]:
+                done()
+            else:  # rows that do not fit on the disk arrived before the thread started
+                retry = partial(self.flush, done)
+                self._loop.call_later(self.config.tick_ms / 1000, self._guard, retry)
+
+        self._flush_worker.submit(lambda: flushed.append(self._flush_if_it_fits()), finish)
 
     def dial(self, address: str) -> None:
         """Connect to the peer at `address` in the background, and reconnect after a disconnect."""

@@ -22,8 +22,13 @@ class TableFile:
     last: bytes
 
 
-def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int:
+def largest_compaction(
+    files: Iterable[TableFile], memory_bytes: int = 0, base_level: int = 6, step_bytes: int = 0
+) -> int:
     """Return an upper bound on the bytes that the next RocksDB compaction of `files` writes.
+
+    Level 0 is compacted into `base_level`. A new file overlaps at most `step_bytes` and one more
+    file on the next level.
 
     >>> old, new = TableFile(6, 500, b"a", b"m"), TableFile(6, 300, b"n", b"z")
     >>> fresh = TableFile(0, 10, b"b", b"c")
@@ -31,13 +36,18 @@ def largest_compaction(files: Iterable[TableFile], memory_bytes: int = 0) -> int
     817
     >>> largest_compaction([old, new, TableFile(5, 40, b"x", b"y")])
     340
+    >>> largest_compaction([old, new, fresh], base_level=5, step_bytes=20)
+    530
     """
     levels: dict[int, list[TableFile]] = {}
     for file in sorted(files, key=lambda file: (file.level, file.first)):
         levels.setdefault(file.level, []).append(file)
     fresh = levels.pop(0, [])
     below = list(levels.values())
-    largest = memory_bytes + _size(fresh) + _size(below[0] if below else [])
+    merged = _size(below[0] if below else [])
+    if below and base_level < min(levels):
+        merged = min(merged, step_bytes + max(file.size_bytes for file in below[0]))
+    largest = memory_bytes + _size(fresh) + merged
     for upper, lower in pairwise(below):
         firsts = [file.first for file in lower]
         lasts = [file.last for file in lower]

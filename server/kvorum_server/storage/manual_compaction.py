@@ -11,11 +11,15 @@ from collections.abc import Callable
 from rocksdict import BottommostLevelCompaction, CompactOptions, Rdict
 
 from kvorum_server.config import MIB
+from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, ROW_OVERHEAD_BYTES, SpaceGuard
 
 RANGE_BYTES_MAX = 256 * MIB
 """The approximate maximum size, in bytes, of the SST files that one step of a manual compaction
 rewrites. RocksDB can run its automatic compactions after each step.
 """
+
+TOMBSTONE_BYTES = 64
+"""The assumed size of a tombstone in a file, after prefix compression."""
 
 
 class ManualCompaction:
@@ -30,16 +34,16 @@ class ManualCompaction:
         subtracted from the free space that is available for new data.
         """
 
-    def run(self, usable_bytes: Callable[[], int]) -> bool:
+    def run(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
         """Compact the database. Return False if that was cancelled or ran out of disk space.
 
-        `usable_bytes` returns the disk space that is available for the next step.
+        `free_bytes` returns the free disk space.
         """
         with self._running:
             if self._is_cancelled:
                 return False
             try:
-                return self._compact_ranges(usable_bytes)
+                return self._compact_ranges(free_bytes, space)
             finally:
                 self.reserved_bytes = 0
 
@@ -56,19 +60,38 @@ class ManualCompaction:
         with self._running:
             return was_running
 
-    def _compact_ranges(self, usable_bytes: Callable[[], int]) -> bool:
+    def _compact_ranges(self, free_bytes: Callable[[], int], space: SpaceGuard) -> bool:
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         start = b""
-        while not self._is_cancelled and (usable := usable_bytes()) > 0:
-            self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
-            last = self._last_key(start, self.reserved_bytes)
+        while not self._is_cancelled:
+            if (usable := free_bytes() - space.compaction_bytes()) > 0:
+                self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
+                last = self._last_key(start, self.reserved_bytes)
+            elif self._rows_fit((free_bytes() - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
+                # The estimate counts input files, but deleted rows are not written again.
+                start, last = b"", None
+            else:
+                return False
             self._database.compact_range(start, last, options)
             if last is None:
                 return not self._is_cancelled
             start = last + b"\x00"
         return False
+
+    def _rows_fit(self, size_bytes: int) -> bool:
+        """Return whether all live rows and tombstones are known to fit in `size_bytes`."""
+        files = self._database.live_files()
+        if sum(file["size"] for file in files) > RANGE_BYTES_MAX:
+            return False  # the iterator holds the GIL while it skips deleted rows
+        size_bytes -= TOMBSTONE_BYTES * sum(file["num_deletions"] for file in files)
+        rows = self._database.iter()
+        rows.seek_to_first()
+        while size_bytes > 0 and rows.valid():
+            size_bytes -= ROW_OVERHEAD_BYTES + len(rows.key()) + len(rows.value())
+            rows.next()
+        return size_bytes > 0
 
     def _last_key(self, start: bytes, size_bytes: int) -> bytes | None:
         """Return the last key of the next key range to compact. The range begins at `start`, and

@@ -6,7 +6,6 @@ the disk in write order, and memtables switch only between writes, so a crash le
 batches. Data and applied indexes are in the same batch and therefore stay consistent.
 """
 
-import contextlib
 import errno
 import os
 import re
@@ -37,7 +36,6 @@ from kvorum_server.storage.cursor import (
     walk_backwards,
     walk_shared,
 )
-from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import (
     RESERVED_SPACE,
     SPACE_BYTES,
@@ -56,6 +54,12 @@ from kvorum_server.storage.errors import (
 from kvorum_server.storage.filedisk import make_durably
 from kvorum_server.storage.gaps import Gaps
 from kvorum_server.storage.manual_compaction import ManualCompaction
+from kvorum_server.storage.space_guard import (
+    FLUSH_SLACK_BYTES,
+    MEMTABLE_BLOOM_RATIO,
+    OPEN_FILES_MAX,
+    SpaceGuard,
+)
 
 FORMAT = 1
 """The version number of the database's on-disk format. The server does not open a database that has
@@ -83,18 +87,6 @@ SHUTTING_DOWN = "Shutdown in progress"
 
 IN_USE = re.compile(rf"lock hold by current process|lock file: /LOCK: {os.strerror(errno.EAGAIN)}")
 """Matches RocksDB's error when the directory is already open in this or another process."""
-
-PLENTY_BYTES = 16 << 30
-"""The amount of free disk space, in bytes, that is assumed to be enough for any automatic RocksDB
-compaction. With less free space, the node estimates how much compactions need and reserves that
-amount.
-"""
-
-FLUSH_SLACK_BYTES = MIB
-"""The space that a flush needs in addition to its rows."""
-
-FULL_DISK_MEMTABLE_FACTOR = 16
-"""The factor by which a memtable may grow while there is no space to flush it."""
 
 NEVER = 1_000_000
 """A file count so high that a RocksDB trigger set to it never fires."""
@@ -126,13 +118,15 @@ class RocksEngine:
 
     def __init__(self, path: Path, config: Config, *, read_only: bool = False) -> None:
         self._directory = str(path)
-        self._memtable_bytes = config.memtable_bytes
         self._reserve_bytes = config.disk_reserve_bytes
-        self._is_out_of_space = self._is_low_on_space = False
+        self._free_bytes: Callable[[], int] | None = None
+        self._unchecked_bytes = 0
+        """How much may be written before the free space is checked again."""
         self._database = _open(path, config, read_only)
+        self._space = SpaceGuard(self._database, config, self._set_options)
         self._cursors: WeakSet[Cursor] = WeakSet()
         self._unpinned: WeakSet[RocksSnapshot] = WeakSet()
-        self._flushing = threading.Lock()
+        self._flushing = threading.RLock()
         self._manual_compaction = ManualCompaction(self._database)
         self._gaps = Gaps()
         self._writes = 0
@@ -140,7 +134,6 @@ class RocksEngine:
         try:
             self._check_format(read_only)
             if not read_only:
-                self._is_out_of_space = True  # it was opened with compactions disabled
                 self.usable_bytes(shutil.disk_usage(path).free)
         except StorageError:
             self.close()
@@ -179,10 +172,25 @@ class RocksEngine:
             else:
                 batch.delete(key)
                 gaps.delete(key)
+        if self._free_bytes is not None:
+            size = batch.size_in_bytes()
+            self._unchecked_bytes -= size
+            # The rows need space twice: for their flush, and for the compaction that follows.
+            if self._unchecked_bytes < 0:
+                self._adjust(self._free_bytes(), 2 * size)
+            if self._space.is_holding and size > FLUSH_SLACK_BYTES:
+                with self._flushing:  # a flush that has checked its size must not get these rows
+                    self._write(batch, rows)
+                return
+        self._write(batch, rows)
+
+    def _write(self, batch: WriteBatch, rows: Mapping[bytes, bytes | None]) -> None:
         try:
             self._database.write(batch)
         except Exception as error:
             raise _failure("write", self._directory, error) from error
+        if self._space.is_holding:
+            self._space.count_held(rows)
 
     def snapshot(self) -> "RocksSnapshot":
         """Return a view that later writes do not change."""
@@ -191,10 +199,23 @@ class RocksEngine:
     def flush(self) -> None:
         """Make all previous writes durable. Releases the GIL, and writes may continue meanwhile."""
         with self._flushing:
-            try:
-                self._database.flush(True)
-            except Exception as error:
-                raise _failure("flush", self._directory, error) from error
+            self._space.flush_started()
+            self._flush(wait=True)
+            self._space.flush_ended()
+
+    def flush_if_it_fits(self) -> bool:
+        """Like ``flush``, but return False instead if the disk has too little free space."""
+        with self._flushing:
+            fits = self._free_bytes is None or self.can_flush(self._free_bytes())
+            if fits:
+                self.flush()
+            return fits
+
+    def _flush(self, *, wait: bool) -> None:
+        try:
+            self._database.flush(wait)
+        except Exception as error:
+            raise _failure("flush", self._directory, error) from error
 
     def compact(self, free_bytes: Callable[[], int]) -> bool:
         """Rewrite the database files without the deleted rows. This can take minutes, so call it
@@ -203,7 +224,7 @@ class RocksEngine:
         `free_bytes` returns the free disk space. Return False if the compaction stopped early,
         because that space is too small or the engine was closed.
         """
-        return self._manual_compaction.run(lambda: free_bytes() - self._compaction_bytes())
+        return self._manual_compaction.run(free_bytes, self._space)
 
     def drop(self, space: int) -> None:
         """Delete all stored data of one replica, using one RocksDB range tombstone. The argument
@@ -219,6 +240,7 @@ class RocksEngine:
             self._database.delete_range(start, end)
         except Exception as error:
             raise _failure("write", self._directory, error) from error
+        self._space.count_dropped(start)
 
     def spaces(self) -> list[int]:
         """Return the numbers of the key prefixes that have rows, in ascending order. Each replica
@@ -241,7 +263,7 @@ class RocksEngine:
         number = self._database.property_int_value
         immutable = number("rocksdb.num-immutable-mem-table") or 0
         level_0 = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
-        if self._is_out_of_space:
+        if self._space.is_paused:
             level_0 = 0  # compaction is waiting for space; do not block writes that free some
         return EngineStats(
             disk_bytes=number("rocksdb.total-sst-files-size") or 0,
@@ -256,34 +278,36 @@ class RocksEngine:
     def data_size(self) -> DataSize:
         """Return the size of the current database files, and of the rows that await a flush."""
         file_bytes = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
-        return DataSize(file_bytes, self._memory_bytes())
+        return DataSize(file_bytes, self._space.flush_bytes())
+
+    def guard_writes(self, free_bytes: Callable[[], int]) -> None:
+        """From now on, hold new rows in memory while the disk is full; the caller must flush them.
+
+        `free_bytes` returns the free disk space.
+        """
+        self._free_bytes = free_bytes
+        self.usable_bytes(free_bytes())
 
     def usable_bytes(self, free_bytes: int) -> int:
-        """Return how many of the disk's `free_bytes` are available for new data, after reserving
-        space for RocksDB's compactions. Also adjust the compaction settings to the free space.
+        """Adapt to the disk's `free_bytes`, and return the part that compactions do not need."""
+        return self._adjust(free_bytes, 0)
 
-        The reserve is necessary because RocksDB fails permanently if a flush or compaction runs out
-        of space.
-        """
-        left = free_bytes - self._manual_compaction.reserved_bytes
-        if free_bytes < PLENTY_BYTES:
-            left -= max(0, self._compaction_bytes() - self._output_bytes())
-        # If the largest possible compaction does not fit, disable compactions, and let memtables
-        # grow instead of flushing them.
-        is_out_of_space = left <= 0
-        # If compactions still fit but space is low, start them earlier, so that deletions free
-        # space promptly.
-        is_low_on_space = left < 2 * self._reserve_bytes
-        if (is_out_of_space, is_low_on_space) != (self._is_out_of_space, self._is_low_on_space):
-            self._is_out_of_space, self._is_low_on_space = is_out_of_space, is_low_on_space
-            memtables = FULL_DISK_MEMTABLE_FACTOR if is_out_of_space else 1
-            changes = {
-                "write_buffer_size": str(memtables * self._memtable_bytes),
-                "level0_file_num_compaction_trigger": "1" if is_low_on_space else "4",
-                "disable_auto_compactions": "true" if is_out_of_space else "false",
-            }
-            self._set_options(changes)
-        return max(0, left)
+    def _adjust(self, free_bytes: int, incoming_bytes: int) -> int:
+        unreserved = free_bytes - self._manual_compaction.reserved_bytes
+        usable = self._space.adjust(unreserved, has_readers=bool(self._cursors))
+        usable = max(0, usable - incoming_bytes)
+        self._unchecked_bytes = max(FLUSH_SLACK_BYTES, usable // 4)
+        must_hold = self._free_bytes is not None and usable < max(1, self._reserve_bytes)
+        if must_hold != self._space.is_holding:
+            self._space.hold(must_hold)
+            if must_hold and self.can_flush(free_bytes):
+                # A memtable with a Bloom filter cannot grow, so replace it. RocksDB does not
+                # replace an empty memtable.
+                batch = WriteBatch(raw_mode=True)
+                batch.put(FORMAT_KEY, FORMAT.to_bytes(4, "big"))
+                self._write(batch, {})
+                self._flush(wait=False)
+        return usable
 
     def _set_options(self, changes: Mapping[str, str]) -> None:
         try:
@@ -294,28 +318,7 @@ class RocksEngine:
 
     def can_flush(self, free_bytes: int) -> bool:
         """Return whether the rows in RocksDB's memtables fit in `free_bytes` of disk space."""
-        return free_bytes >= self._memory_bytes() + FLUSH_SLACK_BYTES
-
-    def _memory_bytes(self) -> int:
-        return self._database.property_int_value("rocksdb.cur-size-all-mem-tables") or 0
-
-    def _compaction_bytes(self) -> int:
-        files = [
-            TableFile(file["level"], file["size"], file["start_key"], file["end_key"])
-            for file in self._database.live_files()
-        ]
-        return largest_compaction(files, self._memory_bytes())
-
-    def _output_bytes(self) -> int:
-        """Return the total size of the SST files on disk that are not part of the live database.
-        These are the output of a running compaction and obsolete files that await deletion.
-        """
-        present = 0
-        for file in Path(self._directory).glob("*.sst"):
-            with contextlib.suppress(FileNotFoundError):  # just deleted by its compaction
-                present += file.stat().st_size
-        live = self._database.property_int_value("rocksdb.live-sst-files-size") or 0
-        return max(0, present - live)
+        return self._space.can_flush(free_bytes)
 
     def close(self) -> None:
         """Wait for a running flush, end open scans, and release files and locks. Idempotent."""
@@ -329,8 +332,9 @@ class RocksEngine:
             was_compacting = self._manual_compaction.cancel()
             try:
                 self._database.close()
-            except Exception as error:  # after a cancellation, the rows are already flushed
-                if not (was_compacting and SHUTTING_DOWN in str(error)):
+            except Exception as error:  # a cancellation has flushed the rows; held rows are logged
+                is_flushed = was_compacting and SHUTTING_DOWN in str(error)
+                if not (is_flushed or (self._space.is_holding and NO_SPACE in str(error))):
                     raise _failure("close", self._directory, error) from error
 
     def _check_format(self, read_only: bool) -> None:
@@ -481,6 +485,8 @@ def _open(path: Path, config: Config, read_only: bool) -> Rdict:
     if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
         raise DirectoryUnusable(str(path), "permission denied")
     options = _options(config)
+    if shutil.disk_usage(path).free < config.disk_reserve_bytes:
+        options.set_memtable_prefix_bloom_ratio(0)  # so that the first memtable can hold rows
     try:
         # Pass the options for the column family too. Otherwise the binding would open an existing
         # database with its saved options and a separate cache.
@@ -538,9 +544,9 @@ def _set_memory(options: Options, config: Config) -> None:
     # Add a Bloom filter to the memtable: most lookups miss it, and a miss in a long skip list is
     # slow.
     options.set_memtable_whole_key_filtering(True)
-    options.set_memtable_prefix_bloom_ratio(0.05)
+    options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
     # Open files keep their index and filter in memory: at most 256 times 0.7 MB (64 MB files).
-    options.set_max_open_files(256)
+    options.set_max_open_files(OPEN_FILES_MAX)
     # Limit RocksDB's info log, which is otherwise unbounded.
     options.set_max_log_file_size(MIB)
     options.set_keep_log_file_num(2)

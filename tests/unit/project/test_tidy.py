@@ -69,6 +69,7 @@ ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
         "kvorum_server.storage.cursor",
         "kvorum_server.storage.manual_compaction",
         "kvorum_server.storage.rocksdb",
+        "kvorum_server.storage.space_guard",
     ),
     "structlog": ("kvorum_server.node.logs",),
     "uvloop": ("kvorum_server.__main__", "kvorum_cli.commands.load"),

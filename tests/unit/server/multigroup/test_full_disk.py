@@ -6,9 +6,13 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import DISK_FULL, Compact, Submission
-from kvorum_server.events import Proposed
+from kvorum_server.config import KIB
+from kvorum_server.events import DiscardRequested, Proposed
+from kvorum_server.kv.delete_pacing import PAUSED
 from kvorum_server.multigroup.checkpoints import FULL_DISK_MS
+from kvorum_server.multigroup.stranded import STRANDED_MS
 from kvorum_server.node.status import alarms
+from kvorum_server.storage.rows import Table, table_end, table_prefix
 from kvorum_server.types import AppendRequest, SnapshotChunk
 from tests.unit.server.multigroup.manager_setup import (
     CLIENT,
@@ -237,3 +241,105 @@ def test_small_volume_accepts_writes_again_below_twice_the_reserve() -> None:
     (request,) = machine.propose(put(b"k"))
     machine.settle()
     assert machine.answers[request].HasField("put")
+
+
+def run(machine: Machine, command: Submission) -> wire.Result:
+    (request,) = machine.propose(command)
+    machine.settle()
+    return machine.answers[request]
+
+
+def with_large_keys() -> Machine:
+    """Return a node at revision 9 with eight keys of 512 KiB, all attached to lease 7."""
+    machine = alone(RESERVED)
+    run(machine, Submission(lease_grant=wire.LeaseGrant(lease=7, ttl_ms=5000)))
+    for number in range(8):
+        run(machine, Submission(put=wire.Put(key=b"%d" % number, value=bytes(512 * KIB), lease=7)))
+    return machine
+
+
+def history_bytes(machine: Machine) -> int:
+    space = machine.replica.space
+    rows = machine.engine.scan(table_prefix(space, Table.HISTORY), table_end(space, Table.HISTORY))
+    return sum(len(value) for _, value in rows)
+
+
+ALL_KEYS = wire.DeleteRange(key=b"0", range_end=b"9")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        Submission(delete_range=ALL_KEYS),
+        Submission(txn=wire.Txn(success=[wire.Operation(delete_range=ALL_KEYS)])),
+        Submission(lease_revoke=wire.LeaseRevoke(lease=7)),
+        None,
+    ],
+    ids=["range", "txn", "revoke", "expiry"],
+)
+def test_large_delete_on_full_disk_pauses_deletes_until_its_copies_are_gone(
+    command: Submission | None,
+) -> None:
+    machine = with_large_keys()
+    run(machine, Submission(compact=Compact(revision=9)))
+    machine.free_bytes = 999
+    machine.tick()
+    if command is not None:
+        run(machine, command)
+    while machine.value(b"7") is not None:
+        machine.tick()
+    assert run(machine, delete(b"k")).error == PAUSED
+    machine.tick(5)
+    assert history_bytes(machine) == 0
+    assert run(machine, delete(b"k")).HasField("delete")
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "command"),
+    [(999, delete(b"0")), (PLENTY_BYTES, Submission(delete_range=ALL_KEYS))],
+    ids=["small delete", "enough space"],
+)
+def test_delete_that_fits_keeps_the_history(free_bytes: int, command: Submission) -> None:
+    machine = with_large_keys()
+    run(machine, Submission(compact=Compact(revision=9)))
+    machine.free_bytes = free_bytes
+    machine.tick()
+    run(machine, command)
+    machine.tick()
+    machine.free_bytes = 999
+    machine.tick(5)
+    assert machine.replica.machine.status().compacted_revision == 9
+
+
+def test_partial_compaction_on_full_disk_limits_its_copies() -> None:
+    machine = with_large_keys()
+    machine.free_bytes = 999
+    run(machine, Submission(delete_range=ALL_KEYS))
+    machine.tick()
+    run(machine, Submission(compact=Compact(revision=9)))
+    machine.tick(10)
+    assert history_bytes(machine) < 3 * 512 * KIB
+    run(machine, Submission(compact=Compact(revision=10)))
+    machine.tick(10)
+    assert history_bytes(machine) == 0
+
+
+@pytest.mark.parametrize("case", ["stranded", "up to date", "no leader"])
+def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
+    cluster = trio(RESERVED)
+    leader, full, _ = cluster.machines
+    full.free_bytes = 0
+    cluster.tick(10)
+    if case != "up to date":
+        assert writes(cluster, leader, b"k")
+    if case == "no leader":
+        cluster.cut_off = {full.identity}
+    cluster.tick(2 * STRANDED_MS // RESERVED.tick_ms)
+    for machine in cluster.machines:
+        machine.turn(DiscardRequested((0, GROUP)))
+    cluster.settle()
+    emptied = [one for one in cluster.machines if one.replica.space not in one.engine.spaces()]
+    assert emptied == ([full] if case == "stranded" else [])
+    full.free_bytes, cluster.cut_off = PLENTY_BYTES, set()
+    cluster.tick(100)
+    assert full.value(b"k") == leader.value(b"k")

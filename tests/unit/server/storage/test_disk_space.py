@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +10,8 @@ import pytest
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage.disk_space import TableFile, largest_compaction
 from kvorum_server.storage.engine import space_prefix
-from kvorum_server.storage.rocksdb import FLUSH_SLACK_BYTES, PLENTY_BYTES, RocksEngine
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.space_guard import FLUSH_SLACK_BYTES, PLENTY_BYTES
 from tests.kit.cluster import eventually
 
 CONFIG = Config(memtable_bytes=64 * KIB, disk_reserve_bytes=MIB)
@@ -80,9 +80,7 @@ def test_compaction_runs_only_with_enough_free_space(filled: RocksEngine) -> Non
     filled.close()
 
 
-def test_compactions_resume_with_less_than_one_memtable_free(filled: RocksEngine) -> None:
-    """A small disk full of deleted rows never has that much free space."""
-    filled._memtable_bytes = 100 * MIB
+def test_compactions_resume_as_soon_as_they_fit(filled: RocksEngine) -> None:
     needed = sum(file["size"] for file in filled._database.live_files())
     filled.usable_bytes(0)
     filled.usable_bytes(needed + 2 * MIB)
@@ -121,12 +119,29 @@ def test_files_deleted_during_size_check_are_ignored(
     filled.close()
 
 
-def test_rows_stay_in_memory_without_space_for_flush(tmp_path: Path) -> None:
+def test_files_kept_by_a_reader_do_not_cancel_the_reserve(filled: RocksEngine) -> None:
+    reader = filled.scan(space_prefix(1), space_prefix(2))
+    assert filled.compact(lambda: PLENTY_BYTES)
+    assert filled.usable_bytes(100 * MIB) <= 100 * MIB - filled.data_size().file_bytes
+    assert dict(reader) == ROWS
+    filled.close()
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_rows_that_do_not_fit_stay_in_memory_until_deleted(
+    tmp_path: Path, is_dropped: bool
+) -> None:
     engine = RocksEngine(tmp_path, CONFIG)
-    engine.usable_bytes(0)
-    present = files(engine)
-    engine.write(dict(list(ROWS.items())[:300]))
-    assert files(engine) == present, "no flush, although the memtable size is exceeded"
-    assert not engine.can_flush(FLUSH_SLACK_BYTES)
-    assert engine.can_flush(shutil.disk_usage(tmp_path).free)
+    engine.guard_writes(lambda: FLUSH_SLACK_BYTES + 2 * MIB)
+    large = dict.fromkeys(ROWS, os.urandom(8 * KIB))
+    engine.write(large)
+    engine.write({space_prefix(2): b"RocksDB starts a flush at the write after the large one"})
+    assert not engine.flush_if_it_fits()
+    assert dict(engine.scan(space_prefix(1), space_prefix(2))) == large
+    if is_dropped:
+        engine.drop(1)
+    else:
+        engine.write(dict.fromkeys(ROWS))
+    assert engine.flush_if_it_fits()
+    assert engine.stats().disk_bytes < 100 * KIB
     engine.close()

@@ -12,7 +12,8 @@ import pytest
 from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage import manual_compaction
 from kvorum_server.storage.engine import space_prefix
-from kvorum_server.storage.rocksdb import PLENTY_BYTES, RocksEngine
+from kvorum_server.storage.rocksdb import RocksEngine
+from kvorum_server.storage.space_guard import PLENTY_BYTES
 
 VALUE = random.Random(1).randbytes(8 * KIB)
 KEYS = [space_prefix(1) + number.to_bytes(4, "big") for number in range(256)]
@@ -57,7 +58,7 @@ def test_compaction_with_little_free_space_takes_small_steps(engine: RocksEngine
 
     def free_bytes() -> int:
         reserved.append(engine._manual_compaction.reserved_bytes)
-        return engine._compaction_bytes() + MIB
+        return engine._space.compaction_bytes() + MIB
 
     assert engine.compact(free_bytes)
     assert 0 < max(reserved) <= MIB // 2
@@ -99,3 +100,10 @@ def test_close_cancels_compaction_and_keeps_rows(engine: RocksEngine, tmp_path: 
     reopened = RocksEngine(tmp_path, Config())
     assert rows_of(reopened) == {**KEPT, KEYS[-1]: b"unflushed"}
     reopened.close()
+
+
+def test_compaction_of_mostly_deleted_rows_needs_less_than_its_input(engine: RocksEngine) -> None:
+    engine.write(dict.fromkeys(KEYS[1:]))
+    engine.flush()
+    assert engine.compact(lambda: engine.data_size().file_bytes * 3 // 4)
+    assert engine.data_size().file_bytes < 2 * len(VALUE)

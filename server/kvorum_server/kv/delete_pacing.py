@@ -1,0 +1,63 @@
+"""Keeps deletes from using up the rest of a full disk.
+
+A delete adds rows to the history, including a copy of the value if its revision is compacted. On a
+full disk, deletes therefore run in *steps*. After each step, the leader pauses deletes, compacts
+the history and waits for the cleanup. The copies are normally deleted before they are flushed.
+
+Pacing only decides which commands enter the log. It does not change how an entry is applied.
+"""
+
+from kvorum_proto.command_pb2 import BUSY, Error, Submission
+from kvorum_server.config import MIB
+from kvorum_server.kv.compaction import Cleaner
+from kvorum_server.kv.mvcc import Versions
+
+STEP_BYTES_MIN = MIB
+"""Deletes that add less than this never cause a compaction."""
+
+DELETING_COMMANDS = frozenset({"delete", "delete_range", "lease_revoke", "txn", "prepare"})
+
+PAUSED = Error(
+    code=BUSY,
+    message="the disk is full, and the space of earlier deletes is being freed; try again shortly",
+    retry_after_ms=20,
+)
+
+
+class DeletePacing:
+    """Tracks the current step of one replica. Followers use it only to time their checkpoints."""
+
+    def __init__(self, versions: Versions, cleaner: Cleaner) -> None:
+        self._versions = versions
+        self._cleaner = cleaner
+        self._step_bytes = 0
+        self._step_start = 0
+        self.revision = 0
+        """The revision up to which the history must be deleted before the next step, or 0."""
+
+    def update(self, spare_bytes: int | None) -> None:
+        """Start or end a pause. `spare_bytes` is the usable space of a full disk, else None."""
+        self._step_bytes = 0 if spare_bytes is None else max(STEP_BYTES_MIN, spare_bytes // 8)
+        self._cleaner.copy_bytes_max = self._step_bytes
+        if spare_bytes is None:
+            self.revision, self._step_start = 0, self._versions.deletion_bytes
+        elif self._is_step_over():
+            self.revision, self._step_start = self._versions.revision, self._versions.deletion_bytes
+        elif self._cleaner.visited_revision >= self.revision:
+            self.revision = 0
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether deletes must wait."""
+        return self.revision > 0 or self._is_step_over()
+
+    def admit(self, submission: Submission) -> Error | None:
+        """Return BUSY if `submission` must wait for the next step."""
+        if self._step_bytes and self.is_paused:
+            deletes = submission.WhichOneof("command") in DELETING_COMMANDS
+            if deletes or submission.decide.part.writes:
+                return PAUSED
+        return None
+
+    def _is_step_over(self) -> bool:
+        return 0 < self._step_bytes <= self._versions.deletion_bytes - self._step_start

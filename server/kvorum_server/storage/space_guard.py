@@ -1,0 +1,154 @@
+"""Fits RocksDB's flushes and compactions into the free disk space.
+
+RocksDB fails permanently if either runs out of space. As the space shrinks, the guard makes
+compactions smaller, starts them earlier, *holds* new rows in memory until a flush is requested that
+fits, and finally pauses compactions.
+"""
+
+import contextlib
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from rocksdict import Rdict
+
+from kvorum_server.config import MIB, Config
+from kvorum_server.storage.disk_space import TableFile, largest_compaction
+
+PLENTY_BYTES = 16 << 30
+"""The free space that is assumed to be enough for any automatic compaction."""
+
+FLUSH_SLACK_BYTES = MIB
+"""The space that a flush needs in addition to its rows."""
+
+ROW_OVERHEAD_BYTES = 16
+HELD_BYTES_MAX = 64 << 30
+"""The largest memtable that RocksDB supports."""
+
+MEMTABLE_BLOOM_RATIO = 0.05
+OPEN_FILES_MAX = 256
+
+# RocksDB's defaults, which apply while space is plentiful.
+COMPACTION_BYTES, BASE_LEVEL_BYTES, FILE_BYTES = 1600 * MIB, 256 * MIB, 64 * MIB
+
+
+class SpaceGuard:
+    """Estimates the space that `database` needs, and adjusts it through `set_options`."""
+
+    def __init__(
+        self, database: Rdict, config: Config, set_options: Callable[[Mapping[str, str]], None]
+    ) -> None:
+        self._database = database
+        self._config = config
+        self._set_options = set_options
+        self._options: dict[str, str] = {}
+        self._step_bytes = 0
+        self._held: dict[bytes, int] = {}
+        """The value size of each held row. A flush writes only the newest version of a row."""
+        self._key_bytes = self._value_bytes = self._earlier_bytes = 0
+        self.is_holding = False
+        self.is_paused = True
+        """Whether automatic compactions are disabled."""
+
+    def adjust(self, free_bytes: int, *, has_readers: bool) -> int:
+        """Adapt compactions to `free_bytes`, and return the space that is left for new data."""
+        self._size_compactions(free_bytes)
+        needed = self.compaction_bytes() if free_bytes < PLENTY_BYTES else 0
+        left = free_bytes - needed
+        # Readers keep the input files of a compaction, and the next compaction may start before the
+        # next check. Both must fit.
+        self.is_paused = left <= (needed if has_readers else 0)
+        if free_bytes < PLENTY_BYTES:
+            # Memtables need space for a flush and a compaction. Count their full size, so that the
+            # result does not fall when holding ends.
+            left -= 2 * self._number("cur-size-all-mem-tables") - self.flush_bytes()
+        is_low = left < 2 * self._config.disk_reserve_bytes
+        self._change(
+            level0_file_num_compaction_trigger=1 if is_low else 4,
+            disable_auto_compactions="true" if self.is_paused else "false",
+        )
+        return max(0, left)
+
+    def _size_compactions(self, free_bytes: int) -> None:
+        # Without a limit, one small file of tombstones can overlap more data than fits on the disk.
+        step = max(MIB, min(COMPACTION_BYTES, free_bytes // 8))
+        if self._step_bytes // 2 < step < 2 * self._step_bytes:
+            return  # changing options is slow
+        self._step_bytes = step
+        file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MAX)
+        self._change(
+            max_compaction_bytes=step,
+            max_bytes_for_level_base=min(BASE_LEVEL_BYTES, step),
+            target_file_size_base=min(FILE_BYTES, file_bytes),
+        )
+
+    def hold(self, is_holding: bool) -> None:
+        """Disable automatic flushes from the next memtable on, or enable them."""
+        self._held, self._key_bytes, self._value_bytes = {}, 0, 0
+        self._earlier_bytes = self._number("cur-size-all-mem-tables")
+        self.is_holding = is_holding
+        # A memtable allocates its Bloom filter in proportion to its size limit.
+        self._change(
+            write_buffer_size=HELD_BYTES_MAX if is_holding else self._config.memtable_bytes,
+            memtable_prefix_bloom_size_ratio=0 if is_holding else MEMTABLE_BLOOM_RATIO,
+        )
+
+    def count_held(self, rows: Mapping[bytes, bytes | None]) -> None:
+        """Add `rows` to the size of the next flush."""
+        for key, value in rows.items():
+            size, replaced = len(value or b""), self._held.get(key)
+            if replaced is None:
+                self._key_bytes += ROW_OVERHEAD_BYTES + len(key)
+            self._value_bytes += size - (replaced or 0)
+            self._held[key] = size
+
+    def count_dropped(self, prefix: bytes) -> None:
+        """Remove the values under `prefix` from the size of the next flush."""
+        self.count_held({key: None for key in self._held if key.startswith(prefix)})
+
+    def can_flush(self, free_bytes: int) -> bool:
+        """Return whether a flush fits, and leaves space to compact the held values later."""
+        return free_bytes >= self.flush_bytes() + 2 * self._value_bytes + FLUSH_SLACK_BYTES
+
+    def flush_started(self) -> None:
+        """Count the rows that are written from now on towards the following flush."""
+        self._earlier_bytes += self._key_bytes + self._value_bytes
+        self._held, self._key_bytes, self._value_bytes = {}, 0, 0
+
+    def flush_ended(self) -> None:
+        """Stop counting the rows that the flush has written."""
+        self._earlier_bytes = 0
+
+    def flush_bytes(self) -> int:
+        """Return an upper bound on the size of the rows that a flush would write."""
+        size = self._number("cur-size-all-mem-tables")
+        counted = self._earlier_bytes + self._key_bytes + self._value_bytes
+        return min(size, counted) if self.is_holding else size
+
+    def compaction_bytes(self) -> int:
+        """Return the free space that the largest possible compaction still needs."""
+        files = [
+            TableFile(file["level"], file["size"], file["start_key"], file["end_key"])
+            for file in self._database.live_files()
+        ]
+        largest = largest_compaction(
+            files, self.flush_bytes(), self._number("base-level"), self._step_bytes
+        )
+        return max(0, largest - self._output_bytes())
+
+    def _output_bytes(self) -> int:
+        """Return the size of unfinished output files, and of files that are being deleted."""
+        present = 0
+        for file in Path(self._database.path()).glob("*.sst"):
+            with contextlib.suppress(FileNotFoundError):  # just deleted by its compaction
+                present += file.stat().st_size
+        # Unlike the live size, the total size includes the old files that readers keep.
+        return max(0, present - self._number("total-sst-files-size"))
+
+    def _number(self, name: str) -> int:
+        return self._database.property_int_value(f"rocksdb.{name}") or 0
+
+    def _change(self, **options: object) -> None:
+        wanted = {name: str(value) for name, value in options.items()}
+        if not wanted.items() <= self._options.items():
+            self._options |= wanted
+            self._set_options(wanted)
