@@ -16,7 +16,7 @@ from kvorum_server.gateway.gateway import Gateway, LocalNode
 from kvorum_server.gateway.open_streams import Interrupted
 from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.http.api_calls import ApiCalls
-from kvorum_server.http.origins import ForbiddenOrigin, check_origin
+from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.http.requests import TOKEN_COOKIE, connection_of, password_in
 from kvorum_server.http.rest.call import RestCall
 from kvorum_server.http.rest.errors import HEADERS, RestError, rest_error
@@ -130,7 +130,7 @@ class RestApi:
             raise ClientClosed()
         # Browsers send no Origin with a same-origin GET, so only Host reveals DNS rebinding.
         try:
-            check_origin(headers.get("Host", ""), headers.get("Origin", ""), self._hosts())
+            check_origin(headers.get("Host", ""), origin_to_check(headers), self._hosts())
         except ForbiddenOrigin as forbidden:
             raise PermissionDenied(str(forbidden)) from None
         if reason := connection.check_tls(path):

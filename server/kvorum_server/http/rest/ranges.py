@@ -33,6 +33,7 @@ from kvorum_server.http.rest.events import (
     parse_event_id,
 )
 from kvorum_server.http.rest.exchange import item_document
+from kvorum_server.http.rest.urls import proxy_prefix
 
 WATCH_PATH: Final = "/v1/watch"
 LIMIT_DEFAULT: Final = 100
@@ -89,7 +90,8 @@ class Ranges:
             if max_staleness is not None:
                 query["max_staleness"] = parameters.key("max_staleness")
             flag = "&keys_only=true" if keys_only else ""
-            document["next"] = f"/v1/kv?{urlencode(query, safe='/')}{flag}"
+            base = proxy_prefix(call.request.headers.get("X-Forwarded-Prefix", ""))
+            document["next"] = f"{base}/v1/kv?{urlencode(query, safe='/')}{flag}"
         body = json_line(document)
         del scan, items, document  # only the body counts against the memory limit
         return await call.exchange.respond(body, headers)
