@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.commands.watch import watch
+from kvorum_cli.exits import Stop
+from kvorum_cli.input_files import open_input
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.shell import Shell
 
@@ -73,6 +75,7 @@ def test_rollback_with_a_failed_read_keeps_the_value(kvorum: Shell) -> None:
     for at, code, value in ((revision + 1000, 5, "new\n"), (revision, 0, "old\n")):
         bash(kvorum, script.replace("--at 5", f"--at {at}"), code)
         assert kvorum("get", "app/name") == value
+    assert "standard input is empty" in bash(kvorum, "false | kvorum put other -")
 
 
 def test_watch_example_loads_the_initial_value_and_skips_deletes(kvorum: Shell) -> None:
@@ -82,3 +85,10 @@ def test_watch_example_loads_the_initial_value_and_skips_deletes(kvorum: Shell) 
     example = watch.examples[watch.examples.index("kvorum watch app.conf") :].strip()
     example = example.replace("/etc/", "").replace("systemctl reload app", "cat app.conf")
     assert bash(kvorum, f"{example} --from {start} --limit 2") == "first,second"
+
+
+def test_closed_standard_input_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    with open(os.devnull, "w") as closed:
+        monkeypatch.setattr(sys, "stdin", closed)
+        with pytest.raises(Stop, match="standard input is closed"), open_input("-"):
+            pass

@@ -23,7 +23,7 @@ from kvorum import (
 )
 from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.local.machine import findings
-from kvorum_cli.settings import DATA_DEFAULT, Command, call, settings, tls_paths
+from kvorum_cli.settings import DATA_DEFAULT, Command, UserPath, call, settings, tls_paths
 from kvorum_cli.views.output import as_typed, write_json, write_line
 from kvorum_proto.net.certificate_expiry import describe_remaining, is_renewal_due
 
@@ -42,7 +42,7 @@ LOCKS_SECONDS_MAX = 60.0
 )
 @click.option(
     "--data",
-    type=click.Path(path_type=Path, file_okay=False),
+    type=UserPath(path_type=Path, file_okay=False),
     metavar="DIR",
     help="Current or planned data directory of a node on this machine. [here]",
 )

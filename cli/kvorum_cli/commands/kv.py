@@ -12,12 +12,12 @@ import os
 import sys
 import warnings
 from collections.abc import Callable
-from io import UnsupportedOperation
 
 import click
 
 from kvorum import AsyncClient, Conflict, Item, PutResult
 from kvorum_cli.exits import Exit, Stop
+from kvorum_cli.input_files import input_name, open_input
 from kvorum_cli.settings import Command, Number, Seconds, call, settings
 from kvorum_cli.views.output import (
     escape,
@@ -28,7 +28,6 @@ from kvorum_cli.views.output import (
     write_note,
     write_value,
 )
-from kvorum_proto.user_files import expand_home
 
 INT64 = Number(-(1 << 63))
 REVISION = Number(1)
@@ -62,7 +61,7 @@ def _key_argument() -> Callable[[Callable[..., None]], Callable[..., None]]:
     examples="""
     kvorum put greeting hello
     kvorum put picture --file ./picture.png
-    date | kvorum put now -
+    kvorum put notes - < notes.txt
     kvorum put offset -- -5
     kvorum put session/ada online --ttl 60
     """,
@@ -410,10 +409,14 @@ def read_value(argument: str, value: str | None, option: str, file: str | None) 
     """Return the value given as an argument or a file, or None if neither was given."""
     if value is not None and file is not None:
         raise click.UsageError(f"give either {argument} or {option}, not both")
+    if STANDARD_INPUT in (value, file):
+        if not (content := read_file(STANDARD_INPUT)):
+            write_note(
+                "standard input is empty, so the value is empty; check the preceding command"
+            )
+        return content
     if file is not None:
         return read_file(file)
-    if value == STANDARD_INPUT:
-        return read_file(STANDARD_INPUT)
     return None if value is None else os.fsencode(value)
 
 
@@ -421,21 +424,10 @@ def read_file(path: str, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     """Return the contents of the file at `path`, or of standard input if `path` is ``-``.
     `bytes_max` is the size limit in bytes; raise Stop if the input is larger.
     """
-    if path == STANDARD_INPUT:
-        if sys.stdin.isatty():
-            write_note("reading from the terminal; end with Ctrl-D")
-        try:
-            content = sys.stdin.buffer.read(bytes_max + 1)
-        except UnsupportedOperation:
-            raise Stop(Exit.INPUT_OUTPUT, "standard input is closed or not readable") from None
-    else:
-        try:
-            with expand_home(path, write_note).open("rb") as file:
-                content = file.read(bytes_max + 1)
-        except OSError as error:
-            raise Stop(Exit.USAGE, f"cannot read {path}: {error.strerror}") from None
+    with open_input(path) as file:
+        content = file.read(bytes_max + 1)
     if len(content) > bytes_max:
-        name = "standard input" if path == STANDARD_INPUT else path
+        name = input_name(path)
         raise Stop(Exit.REFUSED, f"{name} is too large: the limit is {bytes_max >> 20} MiB")
     return content
 
