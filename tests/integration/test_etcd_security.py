@@ -398,6 +398,24 @@ async def test_audit_records_name_the_user_and_the_client_address(
     assert "confidential" not in str(audit.lines())
 
 
+async def test_audit_record_of_denied_user_change_names_its_target(
+    caller: Caller, audit: Audit, request: pytest.FixtureRequest
+) -> None:
+    name = f"target-{request.node.callspec.id}"
+    for method, fields, act, more in [
+        ("UserAdd", {"name": name, "password": "confidential"}, "add_user", {}),
+        ("UserChangePassword", {"name": name, "password": "confidential"}, "set_password", {}),
+        ("UserDelete", {"name": name}, "remove_user", {}),
+        ("UserGrantRole", {"user": "u", "role": name}, "change_role", {"users_added": ["u"]}),
+        ("UserRevokeRole", {"name": "u", "role": name}, "change_role", {"users_removed": ["u"]}),
+        ("RoleAdd", {"name": name}, "add_role", {}),
+        ("RoleDelete", {"role": name}, "remove_role", {}),
+        ("RoleGrantPermission", {"name": name}, "change_role", {}),
+    ]:
+        assert await caller.outcome("team", method, **fields) == DENIED
+        await audit.line(user="team", act=act, outcome="refused", about=str({"name": name} | more))
+
+
 async def test_requests_and_denials_are_counted(caller: Caller, guarded: GuardedCluster) -> None:
     headers = {"Authorization": f"Bearer {await caller.token('status')}"}
 

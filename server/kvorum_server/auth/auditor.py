@@ -4,15 +4,19 @@ Audited requests are commands that change members, users or the cluster, compact
 denials, and writes under the configured prefixes. Values and passwords are never recorded.
 """
 
+from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2b
 
 from google.protobuf.message import Message
 
 from kvorum_proto.command_pb2 import (
     ABORTED,
     COMMITTED,
+    LOCKED,
     UNCERTAIN,
+    WINDOW_EXCEEDED,
     Error,
     Operation,
     Query,
@@ -29,9 +33,11 @@ from kvorum_server.auth.tokens import Identity
 from kvorum_server.types import CATALOG_GROUP, GroupId
 
 RECORDS_MAX = 1000
-"""The maximum number of audit records per batch of events. Further records are only counted."""
+"""The maximum number of recorded denials per turn. Further denials are only counted."""
 KEYS_MAX = 10
-"""Maximum number of keys listed for one command."""
+"""The number of keys listed for one command, unless it wrote more audited keys."""
+RECENT_MAX = 50_000
+"""The number of recorded commands whose retries are recognized."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,14 +71,15 @@ class Auditor:
         self.is_on = is_on
         self._prefixes = tuple(prefixes)
         self._records: list[AuditRecord] = []
-        self._dropped = 0
+        self._denials = 0
+        self._recent: OrderedDict[bytes, None] = OrderedDict()
 
     def take(self) -> list[AuditRecord]:
         """Return and clear the audit records collected since the last call."""
         records, self._records = self._records, []
-        if self._dropped:
-            records.append(AuditRecord(0, 0, "more", {"acts": self._dropped}))
-            self._dropped = 0
+        if self._denials > RECORDS_MAX:
+            records.append(AuditRecord(0, 0, "more", {"acts": self._denials - RECORDS_MAX}))
+        self._denials = 0
         return records
 
     def denied(
@@ -83,10 +90,13 @@ class Auditor:
         error: Error,
     ) -> None:
         """Record a request that was denied for lack of permission."""
-        if self.is_on:
+        if not self.is_on:
+            return
+        self._denials += 1
+        if self._denials <= RECORDS_MAX:
             what, about = described(request, None, self._prefixes)
             user = 0 if identity is None else identity.number
-            self._record(
+            self._records.append(
                 AuditRecord(connection, user, what, about, "refused", error.message, request.origin)
             )
 
@@ -109,14 +119,20 @@ class Auditor:
             if group != CATALOG_GROUP and not self._is_audited(submission, result):
                 continue
             error = result.error
+            if error.code in (LOCKED, WINDOW_EXCEEDED) and not submission.HasField("decide"):
+                continue  # the command did not run, and the client retries it
             outcome = "refused" if error.code else "done"
             if error.code == UNCERTAIN:
                 outcome = "unknown"
             what, about = described(submission, result, self._prefixes)
             if what == "compact":
                 about["group"] = group
+            if group != CATALOG_GROUP and self._is_replay(
+                group, submission, (what, about, encoded)
+            ):
+                continue
             user = submission.principal
-            self._record(
+            self._records.append(
                 AuditRecord(
                     connection, user, what, about, outcome, error.message, submission.origin
                 )
@@ -136,11 +152,22 @@ class Auditor:
             return True  # another participant may have prepared an audited write
         return any(_overlaps(key, end, self._prefixes) for key, end in written(submission, result))
 
-    def _record(self, record: AuditRecord) -> None:
-        if len(self._records) < RECORDS_MAX:
-            self._records.append(record)
-        else:
-            self._dropped += 1
+    def _is_replay(self, group: GroupId, submission: Submission, outcome: object) -> bool:
+        """Return whether this node has recorded `submission` with the same `outcome`."""
+        # The state machine also detects retries, but the leader of the first attempt may have
+        # failed before it recorded that attempt.
+        is_step = submission.HasField("prepare") or submission.HasField("decide")
+        if not (submission.session or submission.request.id or is_step):
+            return False
+        sender = group, submission.principal, submission.session
+        name = sender, submission.sequence, submission.request.id, outcome
+        digest = blake2b(repr(name).encode(), digest_size=16).digest()
+        if digest in self._recent:
+            return True
+        self._recent[digest] = None
+        if len(self._recent) > RECENT_MAX:
+            self._recent.popitem(last=False)
+        return False
 
 
 def _overlaps(key: bytes, end: bytes, prefixes: tuple[bytes, ...]) -> bool:
@@ -223,11 +250,9 @@ def described(
     arm = request.WhichOneof("command" if isinstance(request, Submission) else "query") or "nothing"
     command: Message = getattr(request, arm) if arm != "nothing" else request
     if isinstance(request, Submission) and arm == "txn":
-        return arm, _key_details(written(request, result), prefixes)
+        return arm, _key_details(request, result, prefixes)
     if isinstance(request, Submission) and arm in ("prepare", "decide"):
-        return arm, _transaction_details(request, result) | _key_details(
-            written(request, result), prefixes
-        )
+        return arm, _transaction_details(request, result) | _key_details(request, result, prefixes)
     about = _fields(command)
     if isinstance(request, Submission):
         for key, end in written(request):
@@ -249,20 +274,23 @@ def _transaction_details(step: Submission, result: Result | None) -> dict[str, o
 
 
 def _key_details(
-    writes: Iterable[tuple[bytes, bytes]], prefixes: tuple[bytes, ...]
+    command: Submission, result: Result | None, prefixes: tuple[bytes, ...]
 ) -> dict[str, object]:
-    """Return the audit record fields that list a command's written keys, up to ``KEYS_MAX``.
-
-    Keys under the audited `prefixes` come first. ``more_keys`` is the number of omitted keys.
-    """
-    ordered = sorted(writes, key=lambda write: (not _overlaps(write[0], write[1], prefixes), write))
-    keys = list(dict.fromkeys(key for key, _ in ordered))
-    about: dict[str, object] = {"keys": [_text(key) for key in keys[:KEYS_MAX]]}
-    recipes = dict.fromkeys(recipe for write in ordered if (recipe := _recipe_of(*write)))
+    """Return the fields that list the keys and ranges that `command` writes, audited ones first."""
+    writes = set(written(command, result))
+    audited = {write for write in writes if _overlaps(write[0], write[1], prefixes)}
+    ordered = sorted(audited) + sorted(writes - audited)
+    is_rejected = result is None or result.error.code not in (0, UNCERTAIN)
+    listed = ordered[: KEYS_MAX if is_rejected else max(KEYS_MAX, len(audited))]
+    keys = dict.fromkeys(key for key, _ in listed)
+    about: dict[str, object] = {"keys": [_text(key) for key in keys]}
+    if ranges := [{"key": _text(key), "range_end": _text(end)} for key, end in listed if end]:
+        about["ranges"] = ranges
+    recipes = dict.fromkeys(recipe for write in listed if (recipe := _recipe_of(*write)))
     if recipes:
-        about["recipes"] = list(recipes)[:KEYS_MAX]
-    if len(keys) > KEYS_MAX:
-        about["more_keys"] = len(keys) - KEYS_MAX
+        about["recipes"] = list(recipes)
+    if len(ordered) > len(listed):
+        about["more_keys"] = len(ordered) - len(listed)
     return about
 
 

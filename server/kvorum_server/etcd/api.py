@@ -99,7 +99,7 @@ class EtcdApi:
             "Lock": LockService(kv, queues).methods,
             "Election": ElectionService(kv, queues).methods,
             "Cluster": ClusterService(node, guard).methods,
-            "Auth": AuthService(node.manager, logins).methods,
+            "Auth": AuthService(node.manager, logins, guard).methods,
             "Maintenance": MaintenanceService(node, status, reclaims).methods,
         }
         self.methods = {

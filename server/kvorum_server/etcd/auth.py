@@ -21,6 +21,7 @@ from kvorum_server.clients.logins import LoginRejected, Logins, check_encrypted
 from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
 from kvorum_server.etcd.errors import (
     NO_LEADER,
+    PERMISSION_DENIED,
     USER_EMPTY,
     EtcdError,
     Failure,
@@ -29,6 +30,7 @@ from kvorum_server.etcd.errors import (
 )
 from kvorum_server.etcd.grants import INVALID_MANAGEMENT, grant_of, permission_of
 from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
 
@@ -73,7 +75,8 @@ HASHED_PASSWORD = kvorum_failure(
 class AuthService:
     """Logs users in, and manages users and roles."""
 
-    def __init__(self, manager: ReplicaManager, logins: Logins) -> None:
+    def __init__(self, manager: ReplicaManager, logins: Logins, guard: CallGuard) -> None:
+        self._guard = guard
         self._manager = manager
         self._logins = logins
         self._hashing = ThreadPoolExecutor(1, "password-hashing")
@@ -125,11 +128,13 @@ class AuthService:
     async def _enable(
         self, context: Context, request: etcd.AuthEnableRequest
     ) -> etcd.AuthEnableResponse:
+        command = wire.Submission(set_auth=wire.SetAuth(enabled=True))
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         if not accounts.enabled:
             if ROOT not in _find(accounts.users, ROOT, NO_ROOT_USER).roles:
                 raise EtcdError(NO_ROOT_ROLE)
-            await self._change(context, wire.Submission(set_auth=wire.SetAuth(enabled=True)))
+            await self._change(context, command)
             # The client logs in next, and the key that signs tokens may not exist yet.
             await _wait_briefly(lambda: self._manager.access.can_issue)
         return etcd.AuthEnableResponse(header=context.header())
@@ -145,6 +150,7 @@ class AuthService:
     async def _add_user(
         self, context: Context, request: etcd.AuthUserAddRequest
     ) -> etcd.AuthUserAddResponse:
+        self._authorize(context, wire.Submission(add_user=wire.AddUser(name=request.name)))
         accounts = await _read_accounts(context)
         if not request.name:
             raise EtcdError(USER_EMPTY)
@@ -161,6 +167,9 @@ class AuthService:
         # Users may replace their own password without the capability "users".
         user = self._manager.access.user(request.name)
         if user is None or user.name != _user_name(context) or not user.HasField("password"):
+            self._authorize(
+                context, wire.Submission(set_password=wire.SetPassword(name=request.name))
+            )
             _find((await _read_accounts(context)).users, request.name, USER_NOT_FOUND)
         command = wire.SetPassword(name=request.name, password=await self._hash(context, request))
         await self._change(context, wire.Submission(set_password=command))
@@ -194,36 +203,42 @@ class AuthService:
     async def _delete_user(
         self, context: Context, request: etcd.AuthUserDeleteRequest
     ) -> etcd.AuthUserDeleteResponse:
+        command = wire.Submission(remove_user=wire.RemoveUser(name=request.name))
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         if accounts.enabled and request.name == ROOT:
             raise EtcdError(INVALID_MANAGEMENT)
         _find(accounts.users, request.name, USER_NOT_FOUND)
-        await self._change(context, wire.Submission(remove_user=wire.RemoveUser(name=request.name)))
+        await self._change(context, command)
         return etcd.AuthUserDeleteResponse(header=context.header())
 
     async def _grant_role(
         self, context: Context, request: etcd.AuthUserGrantRoleRequest
     ) -> etcd.AuthUserGrantRoleResponse:
+        change = wire.ChangeRole(name=request.role, users_added=[request.user])
+        command = wire.Submission(change_role=change)
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         _find(accounts.users, request.user, USER_NOT_FOUND)
         if request.role == ROOT:  # etcd grants this role even if it was never added
             await self._ensure_root_role(context, accounts)
         else:
             _find(accounts.roles, request.role, ROLE_NOT_FOUND)
-        change = wire.ChangeRole(name=request.role, users_added=[request.user])
-        await self._change(context, wire.Submission(change_role=change))
+        await self._change(context, command)
         return etcd.AuthUserGrantRoleResponse(header=context.header())
 
     async def _revoke_role(
         self, context: Context, request: etcd.AuthUserRevokeRoleRequest
     ) -> etcd.AuthUserRevokeRoleResponse:
+        change = wire.ChangeRole(name=request.role, users_removed=[request.name])
+        command = wire.Submission(change_role=change)
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         if accounts.enabled and request.name == request.role == ROOT:
             raise EtcdError(INVALID_MANAGEMENT)
         if request.role not in _find(accounts.users, request.name, USER_NOT_FOUND).roles:
             raise EtcdError(ROLE_NOT_GRANTED)
-        change = wire.ChangeRole(name=request.role, users_removed=[request.name])
-        await self._change(context, wire.Submission(change_role=change))
+        await self._change(context, command)
         return etcd.AuthUserRevokeRoleResponse(header=context.header())
 
     # --- Roles ---
@@ -231,6 +246,8 @@ class AuthService:
     async def _add_role(
         self, context: Context, request: etcd.AuthRoleAddRequest
     ) -> etcd.AuthRoleAddResponse:
+        command = wire.Submission(add_role=wire.AddRole(name=request.name))
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         if not request.name:
             raise EtcdError(ROLE_EMPTY)
@@ -239,7 +256,7 @@ class AuthService:
         elif any(role.name == request.name for role in accounts.roles):
             raise EtcdError(ROLE_EXISTS)
         else:
-            await self._change(context, wire.Submission(add_role=wire.AddRole(name=request.name)))
+            await self._change(context, command)
         return etcd.AuthRoleAddResponse(header=context.header())
 
     async def _ensure_root_role(self, context: Context, accounts: wire.UsersResult) -> None:
@@ -268,16 +285,19 @@ class AuthService:
     async def _delete_role(
         self, context: Context, request: etcd.AuthRoleDeleteRequest
     ) -> etcd.AuthRoleDeleteResponse:
+        command = wire.Submission(remove_role=wire.RemoveRole(name=request.role))
+        self._authorize(context, command)
         accounts = await _read_accounts(context)
         if accounts.enabled and request.role == ROOT:
             raise EtcdError(INVALID_MANAGEMENT)
         _find(accounts.roles, request.role, ROLE_NOT_FOUND)
-        await self._change(context, wire.Submission(remove_role=wire.RemoveRole(name=request.role)))
+        await self._change(context, command)
         return etcd.AuthRoleDeleteResponse(header=context.header())
 
     async def _grant(
         self, context: Context, request: etcd.AuthRoleGrantPermissionRequest
     ) -> etcd.AuthRoleGrantPermissionResponse:
+        self._authorize(context, wire.Submission(change_role=wire.ChangeRole(name=request.name)))
         accounts = await _read_accounts(context)
         if not request.HasField("perm"):
             raise EtcdError(PERMISSION_NOT_GIVEN)
@@ -295,6 +315,7 @@ class AuthService:
     async def _revoke(
         self, context: Context, request: etcd.AuthRoleRevokePermissionRequest
     ) -> etcd.AuthRoleRevokePermissionResponse:
+        self._authorize(context, wire.Submission(change_role=wire.ChangeRole(name=request.role)))
         role = _find((await _read_accounts(context)).roles, request.role, ROLE_NOT_FOUND)
         keys = request.key and context.keyspace.stored_range(request.key, request.range_end)
         grant = next((one for one in role.grants if (one.key, one.range_end) == keys), None)
@@ -307,6 +328,14 @@ class AuthService:
         return etcd.AuthRoleRevokePermissionResponse(header=context.header())
 
     # --- The catalog ---
+
+    def _authorize(self, context: Context, change: wire.Submission) -> None:
+        """Reject and audit `change` if the caller may not manage users."""
+        # The leader would deny the read of the accounts, whose audit record names no target.
+        identity = context.requester.identity
+        if identity is not None and (reason := self._guard.denial(identity, "users")):
+            self._guard.audit_denial(context.exchange.caller, identity.name, change, reason)
+            raise EtcdError(PERMISSION_DENIED)
 
     def _local_accounts(self) -> AccountTable:
         catalog = self._manager.directory.catalog

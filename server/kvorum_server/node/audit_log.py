@@ -5,9 +5,9 @@ writing, so a slow disk does not block requests. Lines that do not fit in its qu
 a later line reports how many.
 """
 
+import contextlib
 import json
 import os
-import queue
 import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -17,8 +17,11 @@ from typing import IO
 from kvorum_proto.user_files import private_opener
 from kvorum_server.storage.errors import StorageError
 
-WAITING_MAX = 10_000
-"""The capacity of the write queue, in lines."""
+WAITING_MAX = 32 << 20
+"""The capacity of the write queue, in characters."""
+
+TEXT_BYTES_MAX, ITEMS_MAX = 512, 10
+"""The limits on each string, as JSON, and each list in the line of a rejected request."""
 
 
 class AuditLog:
@@ -33,7 +36,10 @@ class AuditLog:
         self._path = path
         self._node = node
         self._failed = failed
-        self._lines: queue.Queue[str | None] = queue.Queue(WAITING_MAX)
+        self._changed = threading.Condition()
+        self._lines: list[str] = []
+        self._waiting = 0
+        self._is_closed = False
         self.lost = 0
         """Lines dropped since startup because the queue was full or a write failed."""
         self._reported_lost = 0
@@ -60,56 +66,72 @@ class AuditLog:
         """Queue one record for the audit log file. `via` is the address of the node that forwarded
         the audited request, if any.
         """
-        if self.lost > self._reported_lost and not self._lines.full():
-            self._put(act="lost", about={"lines": self.lost - self._reported_lost}, outcome="lost")
-            self._reported_lost = self.lost
-        self._put(
-            user=user,
-            address=address,
-            via=via,
-            act=act,
-            about=about,
-            outcome=outcome,
-            reason=reason,
-        )
+        fields = {"user": user, "address": address, "via": via, "act": act, "about": about}
+        fields |= {"outcome": outcome, "reason": reason}
+        if outcome == "refused":  # the sender needs no credentials
+            fields = {name: _clipped(value) for name, value in fields.items()}
+        line = self._line(**fields)
+        with self._changed:
+            if self._waiting >= WAITING_MAX:
+                self.lost += 1
+            else:
+                self._lines.append(line)
+                self._waiting += len(line)
+                self._changed.notify()
 
-    def _put(self, **fields: object) -> None:
+    def _line(self, **fields: object) -> str:
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         known = {name: value for name, value in fields.items() if value not in ("", {})}
-        line = json.dumps({"at": at, "node": self._node, **known}, ensure_ascii=False)
-        try:
-            self._lines.put_nowait(line)
-        except queue.Full:
-            self.lost += 1
+        return json.dumps({"at": at, "node": self._node, **known}, ensure_ascii=False) + "\n"
 
     def close(self) -> None:
         """Write the queued audit records to the file, and stop the writer thread."""
-        self._lines.put(None)
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify()
         self._thread.join()
 
     # --- Writer thread ---
 
     def _run(self) -> None:
-        while (line := self._lines.get()) is not None:
-            try:
-                file = self._current()
-                file.write(line + "\n")
-                if self._lines.empty():
-                    file.flush()
-                self._has_failed = False
-            except OSError as error:
-                self.lost += 1
-                if not self._has_failed:
-                    self._has_failed = True
-                    self._failed(f"cannot write {self._path}: {error.strerror}")
+        while True:
+            # Write all queued lines together: each system call must wait for the GIL afterwards.
+            with self._changed:
+                self._changed.wait_for(lambda: self._lines or self._is_closed)
+                lines, self._lines, self._waiting = self._lines, [], 0
+                lost = self.lost - self._reported_lost
+            if not lines:
+                break
+            self._append(lines, lost)
+        self._close_file()
+
+    def _append(self, lines: list[str], lost: int) -> None:
+        report = self._line(act="lost", about={"lines": lost}, outcome="lost") if lost else ""
+        try:
+            file = self._current()
+            file.write("".join(lines) + report)
+            file.flush()
+        except OSError as error:
+            self._close_file()  # discards the buffered lines, which count as lost
+            with self._changed:
+                self.lost += len(lines)
+            if not self._has_failed:
+                self._has_failed = True
+                self._failed(f"cannot write {self._path}: {error.strerror}")
+        else:
+            self._reported_lost += lost
+            self._has_failed = False
+
+    def _close_file(self) -> None:
         if self._file is not None:
-            self._file.close()
+            with contextlib.suppress(OSError):
+                self._file.close()
+            self._file = None
 
     def _current(self) -> IO[str]:
         """Return the open log file, reopening it if it was renamed or removed."""
         if self._file is not None and not _is_at(self._file, self._path):
-            self._file.close()
-            self._file = None
+            self._close_file()
         if self._file is None:
             self._file = self._open_file()
         return self._file
@@ -118,6 +140,20 @@ class AuditLog:
         return open(
             self._path, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener
         )
+
+
+def _clipped(value: object) -> object:
+    """Return `value` with its long strings and lists truncated, each ending in "..."."""
+    if isinstance(value, dict):
+        return {name: _clipped(one) for name, one in value.items()}
+    if isinstance(value, list):
+        return [*map(_clipped, value[:ITEMS_MAX]), *["..."] * (len(value) > ITEMS_MAX)]
+    if not isinstance(value, str):
+        return value
+    text = value[:TEXT_BYTES_MAX]
+    while len(json.dumps(text)) > TEXT_BYTES_MAX:
+        text = text[: len(text) * 3 // 4]
+    return value if text == value else text + "..."
 
 
 def _is_at(file: IO[str], path: Path) -> bool:

@@ -12,8 +12,9 @@ import enum
 from collections.abc import Mapping
 from typing import Protocol
 
-from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error
+from kvorum_proto.command_pb2 import PERMISSION_DENIED, UNAUTHENTICATED, Error, Submission
 from kvorum_proto.shorten import shorten
+from kvorum_server.auth.auditor import described
 from kvorum_server.auth.permission_checks import authorize_capability
 from kvorum_server.auth.permissions import Capability
 from kvorum_server.auth.tokens import Identity
@@ -171,6 +172,20 @@ class CallGuard:
         permissions = self._access.known_permissions(identity)
         error = None if permissions is None else authorize_capability(permissions, capability)
         return None if error is None else error.message
+
+    def audit_denial(
+        self, caller: RemoteCaller, user: str, change: Submission, reason: str
+    ) -> None:
+        """Record that `user` may not make `change`, which is therefore not sent to the leader."""
+        act, about = described(change)
+        self._write_audit(
+            user=user,
+            address=caller.address,
+            act=act,
+            about=about,
+            outcome="refused",
+            reason=reason,
+        )
 
     def audit_rejection(self, caller: RemoteCaller, method: str, reason: str) -> None:
         """Write an audit log record for a call that was rejected because its connection or
