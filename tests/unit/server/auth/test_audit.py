@@ -232,7 +232,7 @@ def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     log = AuditLog(path, "n1", pytest.fail)
-    about = {"key": "k" * 100}
+    about = {"key": "k" * (WAITING_MAX // 100)}
     while not log.lost:
         log.write(user="ann", address="", act="put", about=about, outcome="done")
     assert log.lost
@@ -245,7 +245,7 @@ def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
 
     reading = threading.Thread(target=read)
     reading.start()
-    while log._lines.qsize() > WAITING_MAX // 2:
+    while log._waiting > WAITING_MAX // 2:
         os.sched_yield()
     log.write(user="ann", address="", act="last", about={}, outcome="done")
     log.close()
