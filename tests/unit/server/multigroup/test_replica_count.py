@@ -2,9 +2,11 @@
 
 import pytest
 
+from kvorum._cluster.status import _group
 from kvorum._core.results import MEMBERSHIP
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.peer_pb2 import Bootstrap, InitialMember
+from kvorum_server.node.status import group_status
 from kvorum_server.placement.roster import Roster
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.types import CATALOG_GROUP
@@ -130,3 +132,15 @@ def test_catalog_has_seven_voters_for_seven_replicas_from_level_6() -> None:
     raised.do(set_replicas(7))
     upgraded.do(RAISE_LEVEL)
     assert sizes() == [7, 7, 7]
+
+
+def test_leader_does_not_report_a_voter_with_a_full_disk_as_spare() -> None:
+    cluster = running(1)
+    leader = cluster.leader(1).manager
+
+    def spare() -> int | None:
+        return _group(group_status(leader.replicas[1], "", 0.0, leader.peers)).spare_voters
+
+    assert spare() == 1
+    cluster.named(min(cluster.holders()[1] - {leader.identity})).free_bytes = 0
+    cluster.until(lambda: spare() == 0)
