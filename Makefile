@@ -71,7 +71,8 @@ $(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 $(BUILT): $(SERVER) tools/build/hatch_build.py tools/build/build_core.py $(NODE_SOURCES)
 	@rm -rf $(COMPILED).new
 	@$(BIN)/python -m hatchling build -t wheel -d $(COMPILED).new
-	@cd $(COMPILED).new && ../bin/python -m zipfile -e *.whl . && rm -rf *.whl *.dist-info kvorum kvorum_cli kvorum_pytest
+	@$(BIN)/python -m zipfile -e $(COMPILED).new/*.whl $(COMPILED).new
+	@cd $(COMPILED).new && rm -rf *.whl *.dist-info kvorum kvorum_cli kvorum_pytest
 	@rm -rf $(COMPILED) && mv $(COMPILED).new $(COMPILED)
 	@! ls $(COMPILED)/*.so >/dev/null 2>&1 || touch $@
 

@@ -4,6 +4,7 @@ Imports take most of the CPU time at startup. A forked process has its own ID, a
 environment, but its parent is the fork server, so its exit code must be requested from there.
 """
 
+import ctypes
 import json
 import os
 import select
@@ -19,6 +20,7 @@ from typing import Self
 
 SERVER, KVORUM = "kvorum_server.__main__", "kvorum_cli.main"
 WAIT_TIMEOUT_SECONDS = 90.0
+SYS_PIDFD_OPEN = 434
 
 
 class Forked:
@@ -28,7 +30,8 @@ class Forked:
         self.pid = pid
         self.returncode: int | None = None
         self._server = fork_server
-        self._descriptor = os.pidfd_open(pid)
+        # Portable builds of Python, such as conda's, lack os.pidfd_open.
+        self._descriptor = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
         self._end = select.poll()
         self._end.register(self._descriptor)
 

@@ -52,7 +52,7 @@ class CompileTurns(BuildHookInterface):  # type: ignore[type-arg]
         self._build_directory = Path(tempfile.mkdtemp(prefix="kvorum-build-"))
         try:
             _try_compiler()
-            self.app.display_info("Compiling the core of the node (about three CPU minutes) ...")
+            self.app.display_info("Compiling the core of the node (three to four CPU minutes) ...")
             self._compile()
         except (CannotCompile, OSError) as error:
             if _compile_mode() == "required":
