@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO
 
-from kvorum_proto.user_files import private_opener
+from kvorum_proto.user_files import STANDARD_STREAM, private_opener
 from kvorum_server.storage.errors import StorageError
 
 WAITING_MAX = 32 << 20
@@ -130,16 +130,16 @@ class AuditLog:
 
     def _current(self) -> IO[str]:
         """Return the open log file, reopening it if it was renamed or removed."""
-        if self._file is not None and not _is_at(self._file, self._path):
+        is_named = self._path != STANDARD_STREAM
+        if self._file is not None and is_named and not _is_at(self._file, self._path):
             self._close_file()
         if self._file is None:
             self._file = self._open_file()
         return self._file
 
     def _open_file(self) -> IO[str]:
-        return open(
-            self._path, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener
-        )
+        target = os.dup(1) if self._path == STANDARD_STREAM else self._path
+        return open(target, "a", encoding="utf-8", errors="backslashreplace", opener=private_opener)
 
 
 def _clipped(value: object) -> object:

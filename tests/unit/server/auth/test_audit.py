@@ -258,3 +258,10 @@ def test_slow_disk_does_not_block_writer(tmp_path: Path) -> None:
 def test_unwritable_path_is_rejected_immediately(tmp_path: Path) -> None:
     with pytest.raises(StorageError, match="cannot write the audit log"):
         AuditLog(tmp_path / "missing" / "audit.log", "n1", pytest.fail)
+
+
+def test_audit_log_named_dash_goes_to_standard_output(capfd: pytest.CaptureFixture[str]) -> None:
+    log = AuditLog(Path("-"), "n1", pytest.fail)
+    log.write(user="ada", address="", act="login", about="", outcome="ok")
+    log.close()
+    assert json.loads(capfd.readouterr().out)["node"] == "n1"
