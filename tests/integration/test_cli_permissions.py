@@ -61,6 +61,7 @@ CAPABILITY_COMMANDS = (
     ("status", "doctor"),
     ("status", "member list"),
     ("members", "cluster level"),
+    ("members", "cluster replicas 1"),
     ("members", "member add n9 127.0.0.1:1"),
     ("members", "member remove n9"),
     ("members", "member replace n9"),
