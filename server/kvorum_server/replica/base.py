@@ -94,20 +94,23 @@ class ReplicaBase:
         """Return whether this replica was known to be up to date with the leader at some time in
         the last `staleness_ms_max` milliseconds.
         """
-        fresh_at = self.consensus.status().fresh_at
+        fresh_at = self.consensus.fresh_at
         return bool(fresh_at) and self._now - fresh_at <= staleness_ms_max
 
     def log_time_before(self, milliseconds: int) -> int:
         """Estimate the value that the Raft group's clock had `milliseconds` ago. That clock
         supplies the timestamps of log entries.
 
-        On a follower, the estimate may be later than the true value.
+        The estimate may be later than the true value.
         """
-        fresh_at = self.consensus.status().fresh_at
+        if not self.is_fresh(milliseconds):  # a leader, which will confirm the read with a round
+            return max(0, self.log_time - milliseconds)
+        # During a leader change, `log_time` can fall back to the timestamp of the last entry.
+        log_time = max(self.log_time, self.consensus.freshness.log_time)
         # A follower's copy of the clock lags, so add the time since the follower was last known to
         # be up to date. This adds too much if an entry or heartbeat has advanced the copy since.
-        age = self._now - fresh_at if fresh_at else 0
-        return max(0, self.log_time + age - milliseconds)
+        age = self._now - self.consensus.fresh_at
+        return max(0, log_time + age - milliseconds)
 
     # --- Log and state ---
 
