@@ -3,11 +3,11 @@
 A compaction writes its output before it deletes its input. Reserving that space ensures that
 deleted rows can always be reclaimed. The estimate is the largest compaction that the current files
 and memtables allow. Level 0 files overlap and are compacted together. A file on another level is
-compacted with the files that it overlaps on the next non-empty level.
+compacted with the files that it overlaps on the next level.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
@@ -23,12 +23,17 @@ class TableFile:
 
 
 def largest_compaction(
-    files: Iterable[TableFile], memory_bytes: int = 0, base_level: int = 6, step_bytes: int = 0
+    files: Iterable[TableFile],
+    memory_bytes: int = 0,
+    base_level: int = 6,
+    step_bytes: int = 0,
+    *,
+    is_split: bool = False,
 ) -> int:
     """Return an upper bound on the bytes that the next RocksDB compaction of `files` writes.
 
     Level 0 is compacted into `base_level`. A new file overlaps at most `step_bytes` and one more
-    file on the next level.
+    file on the next level. If `is_split` is true, assume the same of the existing files.
 
     >>> old, new = TableFile(6, 500, b"a", b"m"), TableFile(6, 300, b"n", b"z")
     >>> fresh = TableFile(0, 10, b"b", b"c")
@@ -39,22 +44,46 @@ def largest_compaction(
     >>> largest_compaction([old, new, fresh], base_level=5, step_bytes=20)
     530
     """
-    levels: dict[int, list[TableFile]] = {}
-    for file in sorted(files, key=lambda file: (file.level, file.first)):
-        levels.setdefault(file.level, []).append(file)
+    levels = _by_level(files)
     fresh = levels.pop(0, [])
     below = list(levels.values())
     merged = _size(below[0] if below else [])
     if below and base_level < min(levels):
         merged = min(merged, step_bytes + max(file.size_bytes for file in below[0]))
     largest = memory_bytes + _size(fresh) + merged
-    for upper, lower in pairwise(below):
+    for file, overlapping in _overlaps(below):
+        merged = _size(overlapping)
+        # A file is split when it passes through an empty level.
+        if overlapping and (is_split or overlapping[0].level > file.level + 1):
+            merged = min(merged, step_bytes + max(one.size_bytes for one in overlapping))
+        largest = max(largest, file.size_bytes + merged)
+    return largest
+
+
+def widest_file(files: Iterable[TableFile]) -> TableFile | None:
+    """Return the file below level 0 whose compaction into the next level is the largest."""
+    below = [level for number, level in _by_level(files).items() if number]
+    sizes = {
+        file: file.size_bytes + _size(overlapping)
+        for file, overlapping in _overlaps(below)
+        if len(overlapping) > 1 and overlapping[0].level == file.level + 1
+    }
+    return max(sizes, key=sizes.__getitem__, default=None)
+
+
+def _by_level(files: Iterable[TableFile]) -> dict[int, list[TableFile]]:
+    levels: dict[int, list[TableFile]] = {}
+    for file in sorted(files, key=lambda file: (file.level, file.first)):
+        levels.setdefault(file.level, []).append(file)
+    return levels
+
+
+def _overlaps(levels: list[list[TableFile]]) -> Iterator[tuple[TableFile, list[TableFile]]]:
+    for upper, lower in pairwise(levels):
         firsts = [file.first for file in lower]
         lasts = [file.last for file in lower]
         for file in upper:
-            overlapping = lower[bisect_left(lasts, file.first) : bisect_right(firsts, file.last)]
-            largest = max(largest, file.size_bytes + _size(overlapping))
-    return largest
+            yield file, lower[bisect_left(lasts, file.first) : bisect_right(firsts, file.last)]
 
 
 def resume_bytes(reserve_bytes: int, volume_bytes: int) -> int:

@@ -5,6 +5,7 @@ before it deletes its input. The files are therefore compacted one key range at 
 that fit in the free space.
 """
 
+import os
 import threading
 from collections.abc import Callable
 
@@ -64,11 +65,19 @@ class ManualCompaction:
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-        start = b""
+        start, split = b"", set()
         while not self._is_cancelled:
             if (usable := free_bytes() - space.compaction_bytes()) > 0:
                 self.reserved_bytes = min(RANGE_BYTES_MAX, usable // 4)
                 last = self._last_key(start, self.reserved_bytes)
+            elif (wide := space.file_to_split(free_bytes())) and wide not in split:
+                # A tombstone for an unused key makes RocksDB rewrite the file on its own level,
+                # in parts that respect the current limit on compactions.
+                split.add(wide)
+                key = wide.first + bytes(16) + os.urandom(16)
+                self._database.delete(key)
+                self._database.compact_range(key, key, options)
+                continue
             elif self._rows_fit((free_bytes() - space.flush_bytes() - FLUSH_SLACK_BYTES) // 2):
                 # The estimate counts input files, but deleted rows are not written again.
                 start, last = b"", None

@@ -12,7 +12,7 @@ from pathlib import Path
 from rocksdict import Rdict
 
 from kvorum_server.config import MIB, Config
-from kvorum_server.storage.disk_space import TableFile, largest_compaction
+from kvorum_server.storage.disk_space import TableFile, largest_compaction, widest_file
 
 PLENTY_BYTES = 16 << 30
 """The free space that is assumed to be enough for any automatic compaction."""
@@ -76,6 +76,7 @@ class SpaceGuard:
         self._step_bytes = step
         file_bytes = max(MIB, step // 8, self._number("live-sst-files-size") // OPEN_FILES_MAX)
         self._change(
+            disable_auto_compactions="true",  # until the caller has checked that they fit
             max_compaction_bytes=step,
             max_bytes_for_level_base=min(BASE_LEVEL_BYTES, step),
             target_file_size_base=min(FILE_BYTES, file_bytes),
@@ -124,16 +125,24 @@ class SpaceGuard:
         counted = self._earlier_bytes + self._key_bytes + self._value_bytes
         return min(size, counted) if self.is_holding else size
 
-    def compaction_bytes(self) -> int:
+    def compaction_bytes(self, *, is_split: bool = False) -> int:
         """Return the free space that the largest possible compaction still needs."""
-        files = [
+        base_level = self._number("base-level")
+        largest = largest_compaction(
+            self._files(), self.flush_bytes(), base_level, self._step_bytes, is_split=is_split
+        )
+        return max(0, largest - self._output_bytes())
+
+    def file_to_split(self, free_bytes: int) -> TableFile | None:
+        """Return the widest file, if splitting wide files makes compactions fit in `free_bytes`."""
+        fits = self.compaction_bytes(is_split=True) < free_bytes
+        return widest_file(self._files()) if fits else None
+
+    def _files(self) -> list[TableFile]:
+        return [
             TableFile(file["level"], file["size"], file["start_key"], file["end_key"])
             for file in self._database.live_files()
         ]
-        largest = largest_compaction(
-            files, self.flush_bytes(), self._number("base-level"), self._step_bytes
-        )
-        return max(0, largest - self._output_bytes())
 
     def _output_bytes(self) -> int:
         """Return the size of unfinished output files, and of files that are being deleted."""

@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -32,6 +33,8 @@ def test_compaction_size_includes_overlapping_lower_files() -> None:
     assert largest_compaction([upper, *lower]) == 710
     disjoint = TableFile(1, 10, b"l", b"m")
     assert largest_compaction([disjoint, *lower]) == 410
+    above_empty_level = [TableFile(1, 10, b"c", b"k"), *(replace(one, level=3) for one in lower)]
+    assert largest_compaction(above_empty_level, step_bytes=5) == 415
 
 
 @pytest.fixture

@@ -2,6 +2,8 @@
 full disk, and its cancellation.
 """
 
+import contextlib
+import os
 import random
 import threading
 from collections.abc import Iterator
@@ -13,7 +15,11 @@ from kvorum_server.config import KIB, MIB, Config
 from kvorum_server.storage import manual_compaction
 from kvorum_server.storage.engine import space_prefix
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.space_guard import PLENTY_BYTES
+from kvorum_server.storage.space_guard import COMPACTION_BYTES, PLENTY_BYTES
+from tests.chaos.disks import Disk
+from tests.chaos.permission import need_mounts
+from tests.chaos.topology import NAME_PREFIX
+from tests.unit.server.storage.test_disk_space import wait_until
 
 VALUE = random.Random(1).randbytes(8 * KIB)
 KEYS = [space_prefix(1) + number.to_bytes(4, "big") for number in range(256)]
@@ -107,3 +113,32 @@ def test_compaction_of_mostly_deleted_rows_needs_less_than_its_input(engine: Roc
     engine.flush()
     assert engine.compact(lambda: engine.data_size().file_bytes * 3 // 4)
     assert engine.data_size().file_bytes < 2 * len(VALUE)
+
+
+def test_file_that_overlaps_more_than_the_free_space_is_split(tmp_path: Path) -> None:
+    need_mounts()
+    disk = Disk(tmp_path / "disk", f"{NAME_PREFIX}-{os.getpid()}", 100 * MIB)
+    disk.mount()
+    with contextlib.ExitStack() as cleanup:
+        cleanup.callback(disk.unmount)
+        engine = cleanup.enter_context(contextlib.closing(RocksEngine(disk.directory, Config())))
+        rows = {key: os.urandom(96 * KIB) for key in KEYS}
+        engine.write(rows)
+        engine.flush()
+        assert engine.compact(lambda: disk.free_bytes)
+        # With RocksDB's default limit, these tombstones form one file above all the others.
+        engine._set_options(
+            {
+                "max_compaction_bytes": str(COMPACTION_BYTES),
+                "max_bytes_for_level_base": str(20 * MIB),
+            }
+        )
+        engine.write(dict.fromkeys(KEYS[::4]))
+        engine.flush()
+        engine.usable_bytes(disk.free_bytes)
+        wait_until(lambda: engine._space.file_to_split(PLENTY_BYTES) is not None, "it has moved")
+        disk.fill(6 * MIB)
+        assert engine.usable_bytes(disk.free_bytes) == 0
+        assert engine.compact(lambda: disk.free_bytes)
+        assert engine.data_size().file_bytes < 19 * MIB
+        assert rows_of(engine) == {key: rows[key] for key in KEYS if key not in KEYS[::4]}
