@@ -222,7 +222,7 @@ async def test_survivor_reports_status_and_keeps_users_after_recovery(
 
             async def is_refused() -> bool:
                 try:
-                    await team.get("team/a", max_staleness=3600)
+                    await team.get("team/a", timeout=1)
                 except KvorumError as error:
                     return "permission data may be stale" in str(error)
                 return False
