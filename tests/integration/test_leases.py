@@ -58,7 +58,7 @@ async def test_leased_keys_survive_failover_and_are_deleted_on_exit(tmp_path: Pa
             assert info is not None
             assert info.keys == (b"service/1", b"service/2")
             (await cluster.leader()).kill()
-            await kv.renew_lease(lease.id)
+            await kv.keep_alive(lease.id)
             assert not lease.lost.is_set()
             assert await kv.count(prefix="service/") == 2
         assert await kv.count(prefix="service/") == 0
