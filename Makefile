@@ -53,14 +53,17 @@ find_python = for python in $(1); do \
 	done; \
 	test -n "$$python" || { echo "$(3)" >&2; exit 1; }
 
+# Creates the environment $(1) with $$python. A working one is kept, because a second interpreter would break it.
+create_venv = $(1)/bin/python -c 'import pip' 2>/dev/null || "$$python" -m venv --clear $(1)
+
 # Runs a command with its output in the file $(1), and prints that file only if the command fails.
 logged = { $(2); } >$(1) 2>&1 || { cat $(1) >&2; exit 1; }
 
 $(SERVER): pyproject.toml requirements/dev.txt client/kvorum/_version.py
 	@$(call find_python,$(PYTHONS),99,kvorum needs Python 3.11 or newer with its venv module \
 	  (on Debian and Ubuntu: apt-get install python3-venv).); \
-	echo "Installing the server into $(VENV) with $$("$$python" --version) ..."; \
-	"$$python" -m venv $(VENV)
+	$(call create_venv,$(VENV))
+	@echo "Installing the server into $(VENV) with $$($(BIN)/python --version) ..."
 	@echo "Downloading its dependencies (log: $(VENV)/install.log) ..."
 	@$(call logged,$(VENV)/install.log,KVORUM_COMPILE=0 $(BIN)/python $(subst --quiet,,$(PIP_INSTALL)) \
 	  --constraint requirements/dev.txt --editable '.[server]' $(BUILD_TOOLS))
@@ -84,7 +87,7 @@ $(INSTALLED): $(SERVER)
 $(PROTO_READY): requirements/proto.txt
 	@$(call find_python,$(PROTO_PYTHONS),13,The protobuf compiler of requirements/proto.txt has no \
 	  wheel for Python 3.13: make proto and make check need a Python 3.11 or 3.12.); \
-	"$$python" -m venv $(PROTO_VENV)
+	$(call create_venv,$(PROTO_VENV))
 	@$(PROTO_VENV)/bin/python $(PIP_INSTALL) -r requirements/proto.txt
 	@touch $@
 
@@ -111,7 +114,7 @@ $(OLDEST_READY): $(BUILT) $(SOURCES)
 # Benchmarks run an installed wheel, with the core compiled if there is a C compiler.
 $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools/build/hatch_build.py tools/build/build_core.py $(SOURCES)
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	"$$python" -m venv $(BENCH_VENV)
+	$(call create_venv,$(BENCH_VENV))
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) -r requirements/dev.txt -r requirements/bench.txt
 	@echo "Installing kvorum into $(BENCH_VENV); compiling takes a few minutes ..."
 	@$(BENCH_VENV)/bin/python $(PIP_INSTALL) --force-reinstall --no-deps .
@@ -119,13 +122,13 @@ $(BENCH_READY): requirements/bench.txt requirements/dev.txt pyproject.toml tools
 
 $(WHEELS_READY): requirements/wheels.txt
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	"$$python" -m venv $(WHEELS_VENV)
+	$(call create_venv,$(WHEELS_VENV))
 	@$(WHEELS_VENV)/bin/python $(PIP_INSTALL) -r requirements/wheels.txt
 	@touch $@
 
 $(DOCS_READY): requirements/docs.txt
 	@$(call find_python,$(PYTHONS),99,No Python 3.11 or newer found.); \
-	"$$python" -m venv $(DOCS_VENV)
+	$(call create_venv,$(DOCS_VENV))
 	@$(DOCS_VENV)/bin/python $(PIP_INSTALL) -r requirements/docs.txt
 	@touch $@
 
