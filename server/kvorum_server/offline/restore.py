@@ -17,10 +17,10 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP
+from kvorum_proto.agreement import REPLICAS_DEFAULT_HELP, default_replicas
 from kvorum_proto.backup_pb2 import BackupHeader, BackupUsers
 from kvorum_proto.durability import full_sync
 from kvorum_proto.peer_pb2 import Bootstrap
@@ -186,6 +186,10 @@ def restore(wanted: Restore, report: Report) -> dict[str, object]:
     ):
         reader = BackupReader(file, name)
         _check_header(reader.header, name)
+        if not wanted.replicas:
+            partitions = wanted.partitions or reader.header.partitions
+            replicas = default_replicas(nodes=len(wanted.cluster.members), partitions=partitions)
+            wanted = replace(wanted, replicas=replicas)
         bootstrap = wanted.bootstrap(reader.header, reader.stated_checksum)
         identity = wanted.identity(wanted.name, reader.stated_checksum)
         groups = {
