@@ -87,6 +87,12 @@ def test_watch_example_loads_the_initial_value_and_skips_deletes(kvorum: Shell) 
     assert bash(kvorum, f"{example} --from {start} --limit 2") == "first,second"
 
 
+def test_watch_command_reads_the_whole_value_after_the_watch_is_killed(kvorum: Shell) -> None:
+    kvorum("put", "app.conf", "x" * 500_000)
+    bash(kvorum, "kvorum watch app.conf --present --exec 'kill -9 $PPID; cat > app.conf'", code=137)
+    assert Path("app.conf").stat().st_size == 500_000
+
+
 def test_closed_standard_input_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with open(os.devnull, "w") as closed:
         monkeypatch.setattr(sys, "stdin", closed)

@@ -12,10 +12,11 @@ import asyncio
 import os
 import signal
 import subprocess
+import tempfile
 from collections.abc import Coroutine, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from types import TracebackType
-from typing import Any, Self
+from typing import IO, Any, Self
 
 from kvorum_cli.exits import require_unix
 from kvorum_cli.guarded.terminal import Terminal
@@ -63,10 +64,15 @@ class EventCommand:
         await asyncio.sleep(0)  # handle a pending signal before starting a command
         self._marker = new_marker()
         environment = {**os.environ, **variables, MARKER_VARIABLE: self._marker}
-        self._process = process = subprocess.Popen(
-            ["sh", "-c", self._command], stdin=subprocess.PIPE, env=environment
-        )
-        await self._wait_for(asyncio.to_thread(process.communicate, stdin_data))
+        # With a pipe, the command would read a truncated value if this process were killed.
+        with _unnamed_file() as stdin:
+            stdin.write(stdin_data)
+            stdin.seek(0)
+            stdin.flush()
+            self._process = process = subprocess.Popen(
+                ["sh", "-c", self._command], stdin=stdin, env=environment
+            )
+        await self._wait_for(asyncio.to_thread(process.wait))
         while self._received and self._processes():
             await self._wait_for(asyncio.sleep(POLL_SECONDS))
         self._process = None
@@ -133,6 +139,12 @@ class EventCommand:
         assert process is not None, "it was started"
         shell = [process.pid] if process.returncode is None else []
         return set(process_tree_of(shell, self._marker))
+
+
+def _unnamed_file() -> IO[bytes]:
+    if hasattr(os, "memfd_create"):  # needs no writable directory, and keeps secrets off the disk
+        return open(os.memfd_create("kvorum event"), "w+b")
+    return tempfile.TemporaryFile()
 
 
 def _send_to(processes: Iterable[int], number: int) -> None:
