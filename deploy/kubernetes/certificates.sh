@@ -13,15 +13,21 @@ case $pods in *[!0-9]*) echo "certificates.sh: '$pods' is not a valid number of 
 namespace=${2:-$(kubectl config view --minify --output 'jsonpath={..namespace}' 2>/dev/null || true)}
 namespace=${namespace:-default}
 
-if [ ! -e kvorum-certs/ca.key ]; then
-  if kubectl get secret kvorum-tls --namespace "$namespace" --request-timeout 30s >/dev/null 2>&1; then
+# Prints each certificate of a PEM bundle as one line.
+certificates() { tr -d '\r\n' | tr - '\n' | grep '^MI'; }
+
+# The CAs are compared because a run that could not reach the API server may have created a new one.
+if trusted=$(kubectl get secret kvorum-tls --namespace "$namespace" --request-timeout 30s \
+  --output go-template='{{with .data}}{{or (index . "ca.pem") "" | base64decode}}{{end}}' 2>/dev/null); then
+  if [ ! -e kvorum-certs/ca.key ] ||
+    ! certificates <kvorum-certs/ca.pem | grep -qxF "$(echo "$trusted" | certificates)"; then
     echo "certificates.sh: the Secret kvorum-tls exists in the namespace $namespace, but its CA key" \
       "is not in ./kvorum-certs, and a new CA would lock out all clients; run this script in the" \
-      "directory that contains kvorum-certs, or delete the Secret to start with a new CA" >&2
+      "directory that contains the original kvorum-certs, or delete the Secret to start with a new CA" >&2
     exit 1
   fi
-  kvorum cert ca >&2
 fi
+[ -e kvorum-certs/ca.key ] || kvorum cert ca >&2
 files="--from-file=kvorum-certs/ca.pem"
 add() { files="$files --from-file=kvorum-certs/$1.pem --from-file=kvorum-certs/$1.key"; }
 

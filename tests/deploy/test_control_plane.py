@@ -8,6 +8,7 @@ import contextlib
 import itertools
 import os
 import signal
+import sys
 from collections.abc import AsyncIterator, Iterator
 from http import HTTPStatus
 from pathlib import Path
@@ -272,6 +273,25 @@ async def test_certificates_script_does_not_replace_the_ca_of_a_secret(
     async with kvorum.run(KUBERNETES / "certificates.sh", "3", kvorum.namespace) as script:
         await script.exits("certificates.sh: the Secret kvorum-tls exists", 1)
     assert len(script.lines) == 1, "the script prints no Secret"
+
+
+async def test_certificates_script_renews_only_with_the_ca_of_the_secret(
+    kvorum: Installation,
+) -> None:
+    """A run that cannot reach the API server creates a CA, which a retry must not install."""
+    steps = """
+        PATH=$2:$PATH
+        "$0" 0 "$1" | kubectl apply --filename -
+        "$0" 0 "$1" >/dev/null
+        echo renewed
+        mkdir other && cd other
+        kvorum cert ca
+        "$0" 0 "$1"
+    """
+    arguments = (KUBERNETES / "certificates.sh", kvorum.namespace, Path(sys.executable).parent)
+    async with kvorum.run("sh", "-ec", steps, *arguments) as script:
+        await script.until("renewed")
+        await script.exits("certificates.sh: the Secret kvorum-tls exists", 1)
 
 
 async def test_drain_evicts_unready_pods_but_keeps_the_last_quorum(kvorum: Installation) -> None:
