@@ -22,7 +22,7 @@ Metadata = tuple[tuple[str, str], ...]
 CHANNEL_OPTIONS = (
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    ("grpc.keepalive_time_ms", 10_000),  # etcd disconnects clients that ping every 5 s or faster
+    ("grpc.keepalive_time_ms", 6_000),  # etcd disconnects clients that ping every 5 s or faster
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 5_000),  # otherwise gRPC waits a minute for a ping's response
     ("grpc.http2.max_pings_without_data", 0),  # an idle watch sends no data
