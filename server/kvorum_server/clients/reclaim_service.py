@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from kvorum_proto.cluster_pb2 import ReclaimProgress, ReclaimRequest
 from kvorum_server.events import CheckpointRequested, CleanupRequested, DiscardRequested, Event
 from kvorum_server.multigroup.replica_manager import ReplicaManager
-from kvorum_server.multigroup.stranded import STRANDED_MS, is_stranded
+from kvorum_server.multigroup.stranded import is_stranded, stranded_ms
 from kvorum_server.storage.rocksdb import RocksEngine
 from kvorum_server.storage.rows import MetaRow
 from kvorum_server.transport.context import ServicerContext
@@ -109,7 +109,7 @@ class ReclaimService:
         manager, loop = self._manager, asyncio.get_running_loop()
         # A leader that has failed must be noticed before anything is discarded.
         election_ms = manager.config.election_ticks_max * manager.config.tick_ms
-        deadline = loop.time() + (STRANDED_MS + election_ms) / 1000
+        deadline = loop.time() + (stranded_ms(manager.config) + election_ms) / 1000
         followers = [(one, one.applied) for one in manager.replicas.values() if not one.is_leader]
         while followers and manager.disk_full and (left := deadline - loop.time()) > 0:
             await asyncio.sleep(min(left, POLL_SECONDS))

@@ -7,13 +7,19 @@ rebuilt from a snapshot. It keeps its log and its vote, as after corruption.
 
 from functools import partial
 
+from kvorum_server.config import Config
 from kvorum_server.replica.outbox import Outbox
 from kvorum_server.replica.replica import Replica
 from kvorum_server.storage.engine import Engine
 from kvorum_server.types import CATALOG_GROUP
 
 STRANDED_MS = 3000
-"""How long a follower must have lacked committed entries."""
+
+
+def stranded_ms(config: Config) -> int:
+    """Return how long a follower must have lacked committed entries."""
+    # The staleness bound of a current follower is several heartbeats old.
+    return max(STRANDED_MS, 3 * config.election_ticks_max * config.tick_ms)
 
 
 def is_stranded(replica: Replica) -> bool:
@@ -22,8 +28,9 @@ def is_stranded(replica: Replica) -> bool:
         replica.disk_full
         and replica.group != CATALOG_GROUP
         and replica.consensus.leader not in (None, replica.replica)
+        and replica.consensus.has_leader_contact
         and not replica.has_backlog
-        and not replica.is_fresh(STRANDED_MS)
+        and not replica.is_fresh(stranded_ms(replica.consensus.config))
     )
 
 

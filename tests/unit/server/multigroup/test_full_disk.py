@@ -28,6 +28,7 @@ from tests.unit.server.multigroup.manager_setup import (
     put,
     trio,
 )
+from tests.unit.server.multigroup.test_membership import add, join_machine, submit
 
 RESERVED = dataclasses.replace(CONFIG, disk_reserve_bytes=1000)
 
@@ -333,7 +334,7 @@ def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
     if case != "up to date":
         assert writes(cluster, leader, b"k")
     if case == "no leader":
-        cluster.cut_off = {full.identity}
+        cluster.cut_off = {one.identity for one in cluster.machines if one is not full}
     cluster.tick(2 * STRANDED_MS // RESERVED.tick_ms)
     for machine in cluster.machines:
         machine.turn(DiscardRequested((0, GROUP)))
@@ -343,3 +344,29 @@ def test_only_a_stranded_follower_discards_its_state(case: str) -> None:
     full.free_bytes, cluster.cut_off = PLENTY_BYTES, set()
     cluster.tick(100)
     assert full.value(b"k") == leader.value(b"k")
+
+
+def test_current_follower_with_slow_heartbeats_keeps_its_state() -> None:
+    cluster = trio(dataclasses.replace(RESERVED, tick_ms=400))
+    for machine in cluster.machines:
+        machine.free_bytes = 0
+    cluster.tick(20)
+    for _ in range(10):
+        cluster.tick()
+        for machine in cluster.machines:
+            machine.turn(DiscardRequested((GROUP,)))
+            assert not machine.replica.consensus.rebuilding
+
+
+def test_learner_without_a_leader_keeps_its_state() -> None:
+    cluster = trio(RESERVED)
+    submit(cluster, add("n4", learner=True))
+    learner = join_machine(cluster, 44, "n4")
+    assert writes(cluster, cluster.machines[0], b"k")
+    cluster.tick(100)
+    learner.free_bytes, cluster.cut_off = 0, {learner.identity}
+    learner.tick(2 * STRANDED_MS // RESERVED.tick_ms)
+    learner.turn(DiscardRequested((GROUP,)))
+    cluster.settle()
+    assert not learner.replica.consensus.rebuilding
+    assert learner.value(b"k") == b"v"
