@@ -221,6 +221,15 @@ def test_long_list_within_the_size_limit_is_rejected(target: Target, case: str) 
         assert reason in target.grpc(path, request)
 
 
+def test_read_only_transaction_with_many_reads_is_validated(target: Target) -> None:
+    reads = [wire.KeyRead(key=b"absent/%d" % number) for number in range(20_000)]
+    reads[-1].mod_revision = 1
+    request = queries(validate={"part": {"reads": reads}}).SerializeToString()
+    call = target.channel.unary_unary(EXECUTE, response_deserializer=kv.ServerFrame.FromString)
+    response = call(request, metadata=[("token", target.token)], timeout=WAIT_TIMEOUT_SECONDS)
+    assert response.replies[0].results[0].error.code == wire.CONFLICT
+
+
 def test_oversized_command_does_not_fail_the_rest_of_its_batch(target: Target) -> None:
     frame = command(txn=long_txn())
     frame.proposals[0].ids.append(2)

@@ -52,6 +52,8 @@ QUERY_KEYS_MAX = 16_384
 """The keys and ranges in a query that validates or reserves them, unless ``transaction_keys_max``
 is higher.
 """
+VALIDATED_READS_MAX = 1 << 18
+"""The further reads in a read-only transaction: as many as fit in the client library's 2 MiB."""
 
 
 class Admission:
@@ -355,8 +357,9 @@ def check_query_lengths(query: Query, config: Config) -> Error | None:
     """Return an error if a list in `query` is too long. Call this before iterating over it."""
     arm = query.WhichOneof("query")
     if arm in ("validate", "reserve"):
+        tolerated = QUERY_KEYS_MAX + min(len(query.validate.part.reads), VALIDATED_READS_MAX)
         try:
-            _count_part(getattr(query, arm).part, config.transaction_keys_max, QUERY_KEYS_MAX)
+            _count_part(getattr(query, arm).part, config.transaction_keys_max, tolerated)
         except Rejection as rejection:
             return rejection.error
     return None
