@@ -7,6 +7,7 @@ import pytest
 
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto import store_pb2 as store
+from kvorum_proto.cluster_pb2 import BackupRequest
 from kvorum_proto.net.tls import Tls, TlsFiles
 from kvorum_proto.wire.stream import StreamBroken, dial
 from kvorum_server.transport.status import Status
@@ -43,7 +44,8 @@ async def revoke_token(kind, kv, stub, metadata):
         call = stub.Range(etcd.RangeRequest(key=b"none"), metadata=metadata)
         return (await call.code()).name == "UNAUTHENTICATED"
 
-    await REVOCATIONS[kind](kv)
+    if kind != "expiry":
+        await REVOCATIONS[kind](kv)
     await eventually(is_rejected, "the token is rejected")
 
 
@@ -140,3 +142,28 @@ async def test_waiter_without_access_leaves_the_queue(tmp_path, kind):
         expected = "PERMISSION_DENIED" if "write" in kind else "UNAUTHENTICATED"
         assert [(await failure(call))[0] for call in (lock, campaign)] == [expected] * 2
         assert await kv.get("q/owner") is not None
+
+
+@pytest.mark.parametrize("kind", ["password", "signing key", "user", "capability", "expiry"])
+async def test_running_backup_ends_at_a_revocation_but_not_at_token_expiry(tmp_path, kind):
+    request = BackupRequest(group=1).SerializeToString()
+    async with (
+        logged_in(tmp_path, backup_slice_rows=1) as (node, kv, stub, metadata),
+        connected(node.config.listen, ca=node.config.tls_ca, window=0) as client,
+    ):
+        await kv.put_many({**dict.fromkeys("abcdef", bytes(1 << 20)), "z": b"last value"})
+        access = node.core.manager.access
+        if kind == "expiry":
+            metadata = [("token", access.issue(access.identify("app", ""), 3))]
+        backup = client.call("/kvorum.v1.Cluster/Backup", request, metadata)
+        await client.wait_until(lambda: backup.header_blocks)
+        if kind == "capability":
+            await kv.revoke("app", capabilities=["backup"])
+        else:
+            await revoke_token(kind, kv, stub, metadata)
+        client.set_window(WINDOW_MAX)
+        await client.wait_for_all()
+        statuses = {"capability": Status.PERMISSION_DENIED.value, "expiry": 0}
+        assert backup.status == statuses.get(kind, UNAUTHENTICATED)
+        assert (b"last value" in backup.body) == (kind == "expiry")
+        assert await kv.get("z") is not None

@@ -30,8 +30,9 @@ from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.kv.group_view import LEASE_OWNERS_LEVEL, GroupView, Slice, slices
 from kvorum_server.placement.catalog import BACKUP_TIMES_LEVEL
+from kvorum_server.transport.call_guard import status_of
 from kvorum_server.transport.context import ServicerContext
-from kvorum_server.transport.status import Status
+from kvorum_server.transport.status import Aborted, Status
 
 BUSY_RETRY_MS = 10_000
 
@@ -49,6 +50,7 @@ class BackupService:
     - `complete` is called with the partition's number when the client confirms that it has saved
       the backup. If no confirmation is expected, it is called when all data has been sent.
     - `fail` stops the node after an unexpected exception.
+    - `recheck` returns an error if the caller's access was revoked.
     """
 
     def __init__(
@@ -59,12 +61,14 @@ class BackupService:
         view: Callable[[int], GroupView | None],
         complete: Callable[[int], None],
         fail: Callable[[BaseException], None],
+        recheck: Callable[[ServicerContext], Error | None] = lambda _: None,
     ) -> None:
         self._config = config
         self._header = header
         self._view = view
         self._complete = complete
         self._fail = fail
+        self._recheck = recheck
         self._streams = 0
 
     async def serve(self, request: bytes, context: ServicerContext) -> None:
@@ -79,6 +83,8 @@ class BackupService:
         self._streams += 1
         try:
             await self._stream(parsed, context)
+        except Aborted:
+            raise
         except StreamBroken:
             return
         except TimeoutError:
@@ -169,6 +175,8 @@ class BackupService:
         """Send one chunk of backup data to the client. Raise TimeoutError if the client has stopped
         reading.
         """
+        if error := self._recheck(context):
+            await context.abort(status_of(error), error.message)
         async with asyncio.timeout(self._timeout_seconds):
             await context.write(chunk.SerializeToString())
         # The write waits only for a slow client. A fast one would block the event loop until the

@@ -152,7 +152,9 @@ class Access:
 
     # --- Authentication ---
 
-    def identify(self, name: str, token: str) -> Identity | Error | None:
+    def identify(
+        self, name: str, token: str, *, allow_expired: bool = False
+    ) -> Identity | Error | None:
         """Authenticate a client and return its Identity, or an Error on failure. Return None if
         auth is disabled.
 
@@ -173,7 +175,7 @@ class Access:
         # and its certificate.
         if token and claimed is None:
             try:
-                return read_token(accounts, token, self.log_time)
+                return read_token(accounts, token, 0 if allow_expired else self.log_time)
             except InvalidToken as rejection:
                 return Error(code=UNAUTHENTICATED, message=str(rejection))
         user = accounts.users.get(name)
@@ -360,6 +362,19 @@ class Access:
         if error is not None:
             self.auditor.denied(connection, identity, created, error)
         return error
+
+    def check_revocation(self, name: str, token: str, capability: Capability) -> Error | None:
+        """Return an error if the caller of a running call has lost its login or `capability`.
+
+        An expired token and stale permissions are accepted, so that a long call can finish.
+        """
+        identity = self.identify(name, token, allow_expired=True)
+        if identity is None or isinstance(identity, Error):
+            return identity
+        permissions = self.permissions(identity, allow_stale=True)
+        if isinstance(permissions, Error):
+            return permissions
+        return authorize_capability(permissions, capability)
 
     def check_capability(
         self, identity: Identity | None, capability: Capability | None

@@ -295,6 +295,9 @@ class Node:
             view=manager.view,
             complete=lambda group: self.last_backups.note(group, time.time()),
             fail=self._fail,
+            recheck=lambda call: manager.access.check_revocation(
+                call.caller.names.user, call.caller.token, "backup"
+            ),
         )
         clients = ClientCalls(core.sessions, core.watches, self._fail, self._rejections)
         handlers = shared_handlers(clients, cluster, self._peers, backups, logins)
