@@ -35,6 +35,7 @@ PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
 ON_COMPILED   := PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
+FLOOD_TESTS   := tests/integration/test_grpc_bounds.py
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak docs/examples
 
 WORKERS   ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
@@ -167,7 +168,12 @@ simulations: $(INSTALLED) ## Run the slow tests that start no cluster: mutants, 
 # These tests wait much of the time, so they get more workers than there are cores.
 .PHONY: clusters
 clusters: $(INSTALLED) $(BUILT) ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
-	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) $(ARGS)
+	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) --ignore $(FLOOD_TESTS) $(ARGS)
+
+# These tests saturate a node, and time out if other tests compete for the CPU.
+.PHONY: floods
+floods: $(INSTALLED) ## Run the tests that flood a node with gRPC calls, one at a time
+	@$(BIN)/pytest -m slow $(FLOOD_TESTS) $(ARGS)
 
 .PHONY: install
 install: $(INSTALLED) ## Install kvorum and the development tools into .venv

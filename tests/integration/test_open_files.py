@@ -25,6 +25,7 @@ from tests.kit.cluster import (
     Location,
     NodeProcess,
     eventually,
+    free_ports,
     loopback,
 )
 from tests.kit.etcd_stub import EtcdStub
@@ -131,7 +132,7 @@ async def test_full_node_with_low_hard_limit_serves_peers_probes_and_storage(
     options = ["--segment-bytes=64KiB", "--checkpoint-bytes=64KiB"]
     cluster = Cluster(tmp_path, 2, locations=limited(2, "-n"), options=options)
     held.callback(cluster.end)
-    ports = {node: [location.address for location in loopback(2)] for node in cluster.nodes}
+    ports = {node: [f"127.0.0.1:{port}" for port in free_ports(2)] for node in cluster.nodes}
     for node, (probes, dns) in ports.items():
         node.start("--http-listen", probes, "--dns-listen", dns)
     await cluster.ready()
