@@ -158,7 +158,14 @@ def test_changelog_has_valid_format() -> None:
     numbers = [tuple(map(int, name.split("."))) for name in (version[1], *releases[1:])]
     assert numbers == sorted(numbers, reverse=True), "versions must be in descending order"
     kinds = set(re.findall(r"^### (.+)$", text, re.MULTILINE))
-    assert kinds <= {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
+    assert kinds - {"Upgrade notes"} <= {
+        "Added",
+        "Changed",
+        "Deprecated",
+        "Removed",
+        "Fixed",
+        "Security",
+    }
 
 
 def test_every_make_target_is_listed_by_help() -> None:
