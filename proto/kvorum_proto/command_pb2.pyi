@@ -917,7 +917,7 @@ class Get(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class Range(_message.Message):
-    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only")
+    __slots__ = ("key", "range_end", "limit", "revision", "reverse", "keys_only", "count_only", "with_total", "etcd_layout")
     KEY_FIELD_NUMBER: _ClassVar[int]
     RANGE_END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -925,6 +925,8 @@ class Range(_message.Message):
     REVERSE_FIELD_NUMBER: _ClassVar[int]
     KEYS_ONLY_FIELD_NUMBER: _ClassVar[int]
     COUNT_ONLY_FIELD_NUMBER: _ClassVar[int]
+    WITH_TOTAL_FIELD_NUMBER: _ClassVar[int]
+    ETCD_LAYOUT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     range_end: bytes
     limit: int
@@ -932,7 +934,9 @@ class Range(_message.Message):
     reverse: bool
     keys_only: bool
     count_only: bool
-    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ...) -> None: ...
+    with_total: bool
+    etcd_layout: bool
+    def __init__(self, key: _Optional[bytes] = ..., range_end: _Optional[bytes] = ..., limit: _Optional[int] = ..., revision: _Optional[int] = ..., reverse: bool = ..., keys_only: bool = ..., count_only: bool = ..., with_total: bool = ..., etcd_layout: bool = ...) -> None: ...
 
 class LeaseQuery(_message.Message):
     __slots__ = ("lease", "limit", "key")
@@ -1207,16 +1211,42 @@ class GetResult(_message.Message):
     def __init__(self, revision: _Optional[int] = ..., item: _Optional[_Union[Item, _Mapping]] = ...) -> None: ...
 
 class RangeResult(_message.Message):
-    __slots__ = ("revision", "items", "count", "next_key")
+    __slots__ = ("revision", "items", "count", "next_key", "total", "etcd_items")
     REVISION_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
     NEXT_KEY_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    ETCD_ITEMS_FIELD_NUMBER: _ClassVar[int]
     revision: int
     items: _containers.RepeatedCompositeFieldContainer[Item]
     count: int
     next_key: bytes
-    def __init__(self, revision: _Optional[int] = ..., items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., count: _Optional[int] = ..., next_key: _Optional[bytes] = ...) -> None: ...
+    total: int
+    etcd_items: EtcdItems
+    def __init__(self, revision: _Optional[int] = ..., items: _Optional[_Iterable[_Union[Item, _Mapping]]] = ..., count: _Optional[int] = ..., next_key: _Optional[bytes] = ..., total: _Optional[int] = ..., etcd_items: _Optional[_Union[EtcdItems, _Mapping]] = ...) -> None: ...
+
+class EtcdItems(_message.Message):
+    __slots__ = ("kvs",)
+    KVS_FIELD_NUMBER: _ClassVar[int]
+    kvs: _containers.RepeatedCompositeFieldContainer[EtcdItem]
+    def __init__(self, kvs: _Optional[_Iterable[_Union[EtcdItem, _Mapping]]] = ...) -> None: ...
+
+class EtcdItem(_message.Message):
+    __slots__ = ("key", "create_revision", "mod_revision", "version", "value", "lease")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    CREATE_REVISION_FIELD_NUMBER: _ClassVar[int]
+    MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    LEASE_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    create_revision: int
+    mod_revision: int
+    version: int
+    value: bytes
+    lease: int
+    def __init__(self, key: _Optional[bytes] = ..., create_revision: _Optional[int] = ..., mod_revision: _Optional[int] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ..., lease: _Optional[int] = ...) -> None: ...
 
 class MembersResult(_message.Message):
     __slots__ = ("members", "level", "expected", "placements", "reports", "replicas")

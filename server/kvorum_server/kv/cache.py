@@ -49,6 +49,11 @@ class RowCache:
             self.put(key, row)
         return row
 
+    def peek(self, key: bytes) -> bytes | None:
+        """Return the cached row or None, without counting this as a use."""
+        young = self._young
+        return young[key] if key in young else self._old.get(key)
+
     def put(self, key: bytes, row: bytes | None) -> None:
         """Cache `row` for `key`. None records that the row does not exist."""
         self._young[key] = row

@@ -18,7 +18,7 @@ from kvorum_server.kv.large_values import (
     LARGE_VERSION_BYTES,
     SUMMARY_BYTES,
     large_key,
-    scan_current,
+    with_value,
 )
 from kvorum_server.kv.mvcc import FIRST_REVISION
 from kvorum_server.kv.rows import LEASE_ID, LEASE_ROW, VERSION, encoded_owner, owner_in
@@ -96,9 +96,8 @@ class GroupView:
         """Yield the key-value items in this snapshot in key order, encoded for a backup. Call this
         before :meth:`close`.
         """
-        start, end = self._bounds(Table.CURRENT)
-        rows = scan_current(self._snapshot, self._space, start, end, reverse=False, values=True)
-        for row_key, row in rows:
+        for row_key, stored in self._snapshot.scan(*self._bounds(Table.CURRENT)):
+            row = with_value(self._snapshot, self._space, row_key, stored)
             create_revision, mod_revision, version, lease, _, _ = VERSION.unpack_from(row)
             key, value = unescape(row_key[PREFIX_BYTES:]), row[VERSION.size :]
             yield encode_item(key, value, create_revision, mod_revision, version, lease)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from itertools import repeat
 
 from kvorum_proto.command_pb2 import Range
-from kvorum_server.kv.large_values import read_current, scan_current
+from kvorum_server.kv.large_values import with_value
 from kvorum_server.kv.rows import (
     EVENT,
     EVENT_KEY,
@@ -79,18 +79,18 @@ class History:
         then pass `pending`, a function that looks up those writes.
         """
         escaped = escape(key)
-        current = read_current(view, self.space, self._current_prefix + escaped)
+        current_key = self._current_prefix + escaped
+        current = view.get(current_key)
         if current is not None and mod_revision(current) <= revision:
-            return current
+            return with_value(view, self.space, current_key, current)
         newest = self._newest(view, escaped, revision)
         if newest is None:
             return None
         return self._resolve(view, escaped, *newest, pending)
 
     def versions_at(self, view: RowSource, query: Range) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield one (key, record) pair for each key that existed in the range of `query` at
-        ``query.revision``. The key is in its storage encoding. The record holds the key's value and
-        metadata at that revision, but may be empty if the query only counts keys.
+        """Yield the current rows that the range of `query` had at ``query.revision``. A version
+        lacks its value if that is large, and may be empty if the query only counts keys.
 
         The iterator also yields None while it skips other data, so that the caller can pause a long
         scan.
@@ -104,7 +104,7 @@ class History:
             if past is None and current is not None:
                 # No history remains in the range, which is common. This skips the merge.
                 if mod_revision(current[1]) <= revision:
-                    yield current[0][PREFIX_BYTES:], current[1]
+                    yield current
                 else:
                     yield from _skipped(current[1])
                 current = next(live_rows, None)
@@ -143,7 +143,7 @@ class History:
                     if newest[1][0] == HistoryKind.POINTER:
                         yield from repeat(None, POINTER_ROWS)
                     found = self._resolve(view, escaped, *newest, None)
-            yield None if found is None else (escaped, found)
+            yield None if found is None else (self._current_prefix + escaped, found)
 
     def _newest(self, view: RowSource, escaped: bytes, revision: int) -> tuple[bytes, bytes] | None:
         """Look up a key's newest past version at or below `revision`. Return its storage row as
@@ -222,12 +222,9 @@ class History:
 
 
 def current_rows(view: RowSource, space: int, query: Range) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over (storage key, newest version) for the keys in the range of `query`. Large values
-    are read only if the query returns values.
-    """
+    """Iterate over the current rows in the range of `query`, without reading large values."""
     start, end = table_range(space, Table.CURRENT, query.key, query.range_end)
-    values = not (query.count_only or query.keys_only)
-    return scan_current(view, space, start, end, reverse=query.reverse, values=values)
+    return view.scan(start, end, reverse=query.reverse) if start < end else iter(())
 
 
 def _skipped(row: bytes) -> Iterator[None]:

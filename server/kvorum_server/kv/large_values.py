@@ -11,15 +11,13 @@ A large value that was written below level 5 stays in the current table until it
 again.
 """
 
-from collections.abc import Iterator
-
+from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.rows import SUMMARY, VERSION
 from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
     DamagedRows,
     Table,
-    table_end,
     table_prefix,
     unescape,
 )
@@ -47,65 +45,46 @@ def large_key(space: int, current_key: bytes) -> bytes:
     return table_prefix(space, Table.LARGE) + current_key[PREFIX_BYTES:]
 
 
-def read_current(view: RowSource, space: int, current_key: bytes) -> bytes | None:
-    """Return the newest version of a user key, including its value, or None if the key does not
-    exist. `current_key` is the key's storage key in the table of current versions.
+def value_key(space: int, current_key: bytes, row: bytes) -> bytes | None:
+    """Return the key of the row that holds the value of `row`, or None if `row` is complete."""
+    return large_key(space, current_key) if len(row) == SUMMARY_BYTES else None
 
-    Raise DamagedRows if the value is stored separately and is missing.
-    """
-    row = view.get(current_key)
-    if row is None or len(row) != SUMMARY_BYTES:
+
+def with_value(view: RowSource, space: int, current_key: bytes, row: bytes) -> bytes:
+    """Return the complete version for `row`. Raise DamagedRows if its value is missing."""
+    key = value_key(space, current_key, row)
+    if key is None:
         return row
-    return _checked(space, current_key, row, view.get(large_key(space, current_key)))
-
-
-def scan_current(
-    view: RowSource, space: int, start: bytes, end: bytes, *, reverse: bool, values: bool
-) -> Iterator[tuple[bytes, bytes]]:
-    """Iterate over the table that holds the latest value of each key, from the storage key `start`
-    up to but excluding `end`.
-
-    Each item is (storage key, encoded metadata and value). If `values` is false, the item for a
-    large value has only the metadata.
-
-    `view` is the storage to read. The caller must not modify it during the iteration.
-    """
-    if start >= end:
-        return iter(())
-    rows = view.scan(start, end, reverse=reverse)
-    return _with_values(view, space, rows, start, end, reverse) if values else rows
-
-
-def _with_values(
-    view: RowSource,
-    space: int,
-    rows: Iterator[tuple[bytes, bytes]],
-    start: bytes,
-    end: bytes,
-    reverse: bool,
-) -> Iterator[tuple[bytes, bytes]]:
-    # Both tables have the same order, so a second scan is faster than one lookup per value.
-    large: Iterator[tuple[bytes, bytes]] | None = None
-    for key, row in rows:
-        if len(row) != SUMMARY_BYTES:
-            yield key, row
-            continue
-        wanted = large_key(space, key)
-        if large is None and reverse:
-            large = view.scan(large_key(space, start), wanted + b"\x00", reverse=True)
-        elif large is None:
-            is_open = len(end) == PREFIX_BYTES  # the range extends to the end of the table
-            bound = table_end(space, Table.LARGE) if is_open else large_key(space, end)
-            large = view.scan(wanted, bound)
-        found = next(large, None)
-        yield key, _checked(space, key, row, found[1] if found and found[0] == wanted else None)
-
-
-def _checked(space: int, current_key: bytes, summary: bytes, version: bytes | None) -> bytes:
-    if version is None or not version.startswith(summary):
+    version = view.get(key)
+    if version is None or not version.startswith(row):
         raise DamagedRows(
             space,
             f"the value of the key {unescape(current_key[PREFIX_BYTES:])!r} is missing from "
             "storage, or belongs to another revision of that key",
         )
     return version
+
+
+class Values:
+    """Adds large values to the rows of `view`, from `cache` if possible.
+
+    ``reads`` counts the values that were read from `view`. Each may have waited for the disk.
+    """
+
+    __slots__ = ("_cache", "_space", "_view", "reads")
+
+    def __init__(self, view: RowSource, space: int, cache: RowCache) -> None:
+        self._view = view
+        self._space = space
+        self._cache = cache
+        self.reads = 0
+
+    def complete(self, current_key: bytes, row: bytes) -> bytes:
+        """Return the complete version for `row`, which need not be the key's newest."""
+        if len(row) != SUMMARY_BYTES:
+            return row
+        cached = self._cache.peek(current_key)
+        if cached is not None and cached.startswith(row):
+            return cached
+        self.reads += 1
+        return with_value(self._view, self._space, current_key, row)

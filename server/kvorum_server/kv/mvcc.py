@@ -10,15 +10,15 @@ overwritten.
 
 from collections.abc import Iterator
 
-from kvorum_proto.command_pb2 import Item
+from kvorum_proto.command_pb2 import EtcdItem, Item
 from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.large_values import (
     LARGE_VALUES_LEVEL,
     LARGE_VERSION_BYTES,
     SUMMARY_BYTES,
+    Values,
     large_key,
-    read_current,
-    scan_current,
+    with_value,
 )
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.rows import (
@@ -35,6 +35,7 @@ from kvorum_server.kv.rows import (
     HistoryKind,
     mod_revision,
 )
+from kvorum_server.storage.engine import RowSource
 from kvorum_server.storage.overlay import Overlay
 from kvorum_server.storage.rows import (
     PREFIX_BYTES,
@@ -241,8 +242,9 @@ class Versions:
     def _current(self, row_key: bytes) -> bytes | None:
         version = self._cache.find(row_key, NOT_CACHED)
         if version is NOT_CACHED:
-            version = read_current(self._overlay, self.space, row_key)
+            version = self._overlay.get(row_key)
             if version is not None:
+                version = with_value(self._overlay, self.space, row_key, version)
                 self._cache.put(row_key, version)
         return version
 
@@ -251,9 +253,16 @@ class Versions:
         false, a version may contain only its metadata.
         """
         start, end = table_range(self.space, Table.CURRENT, key, range_end)
-        rows = scan_current(self._overlay, self.space, start, end, reverse=False, values=values)
-        for row_key, version in rows:
+        if start >= end:
+            return
+        for row_key, version in self._overlay.scan(start, end):
+            if values:
+                version = with_value(self._overlay, self.space, row_key, version)
             yield unescape(row_key[PREFIX_BYTES:]), version
+
+    def values(self, view: RowSource) -> Values:
+        """Return a reader for the large values of the rows in `view`."""
+        return Values(view, self.space, self._cache)
 
     def pending(self, chunk: int, key: bytes, revision: int) -> bytes:
         """Return the record (value and metadata) that was written to `key` at `revision` by the log
@@ -401,7 +410,9 @@ class Versions:
             self._write(row_key, None, POINTER.pack(HistoryKind.POINTER, revision, chunk, offset))
 
 
-def fill_item(item: Item, key: bytes, version: bytes, *, keys_only: bool = False) -> None:
+def fill_item(
+    item: Item | EtcdItem, key: bytes, version: bytes, *, keys_only: bool = False
+) -> None:
     """Fill the response message `item` from `key` and its encoded `version`."""
     create_revision, revision, number, lease = SUMMARY.unpack_from(version)
     item.key = key

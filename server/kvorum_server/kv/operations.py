@@ -21,14 +21,14 @@ from kvorum_proto.command_pb2 import (
     Result,
 )
 from kvorum_server.config import MIB
-from kvorum_server.kv.history import History
+from kvorum_server.kv.history import History, current_rows
 from kvorum_server.kv.lease import LeaseTable
 from kvorum_server.kv.locks import LockTable, locked
 from kvorum_server.kv.mvcc import FIRST_REVISION, Versions, fill_item, lease_of, value_of
 from kvorum_server.kv.rejection import Rejection
-from kvorum_server.kv.scan import Budget, Page, range_rows
+from kvorum_server.kv.scan import Budget, Page
 from kvorum_server.storage.engine import RowSource
-from kvorum_server.storage.rows import escape
+from kvorum_server.storage.rows import Table, escape, table_prefix
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
@@ -314,18 +314,18 @@ class Operations:
             check_revision(versions, query.revision)
         elif self._locks.held:
             self._locks.check_read_range(query.key, query.range_end)
-        page = Page(query, versions.revision_so_far, result, budget)
+        page = Page(query, versions.revision_so_far, result, budget, versions.values(self._overlay))
         if query.revision:
             version = self._history.version_at(
                 self._overlay, query.key, query.revision, versions.pending
             )
             if version is not None:
-                page.take(escape(query.key), version)
-            return
-        for found in range_rows(self._overlay, self._history, query):
-            assert found is not None, "a scan of current rows never yields None"
-            if not page.take(*found):
-                break
+                page.take(table_prefix(versions.space, Table.CURRENT) + escape(query.key), version)
+        else:
+            for row_key, row in current_rows(self._overlay, versions.space, query):
+                if not page.take(row_key, row):
+                    break
+        page.finish()
 
 
 def check_revision(versions: Versions, revision: int) -> None:

@@ -31,7 +31,7 @@ from kvorum_server.kv.locks import NOW, TO_THE_END, locked
 from kvorum_server.kv.mvcc import FIRST_KEY, Versions, fill_item
 from kvorum_server.kv.operations import check_revision
 from kvorum_server.kv.rejection import Rejection, check_token
-from kvorum_server.kv.scan import Budget, Page, RangeScan, range_rows
+from kvorum_server.kv.scan import Budget, Counts, Page, RangeScan, range_rows
 from kvorum_server.kv.transaction import Transactions
 from kvorum_server.state_machine import RunningScan
 from kvorum_server.storage.engine import Engine
@@ -42,6 +42,7 @@ class Queries:
 
     __slots__ = (
         "_config",
+        "_counts",
         "_engine",
         "_history",
         "_keys",
@@ -70,6 +71,7 @@ class Queries:
         self._engine = engine
         self._config = config
         self._tokens = tokens
+        self._counts = Counts()
         self._keys: int | None = None
         """The number of keys that the group had when this replica was loaded. None until a query
         first counts all keys.
@@ -196,7 +198,7 @@ class Queries:
             check_revision(versions, query.revision)
         counts_all = (
             query.count_only
-            and not query.revision
+            and not (query.revision or query.with_total)
             and (query.key, query.range_end) == (FIRST_KEY, TO_THE_END)
         )
         if counts_all and self._keys is not None:
@@ -209,9 +211,14 @@ class Queries:
         if query.revision == versions.revision:
             query = _without_revision(query)  # the current rows are faster to read
         rows = range_rows(snapshot, self._history, query)
-        budget = None if query.count_only else Budget(self._config)
-        page = Page(query, versions.revision, Result(), budget)
-        scan = RangeScan(snapshot, rows, page, self._config.scan_slice_rows, on_done)
+        budget, values = Budget(self._config), versions.values(snapshot)
+        page = Page(
+            query, versions.revision, Result(), budget, values, etcd_layout=query.etcd_layout
+        )
+        marks: dict[bytes, int] = {}
+        if query.range_end and (query.with_total or query.count_only):
+            marks = self._counts.marks(query, query.revision or versions.revision)
+        scan = RangeScan(query, snapshot, rows, page, self._config.scan_slice_rows, marks, on_done)
         return scan.advance() or scan
 
     def _remember_count(self) -> Callable[[Result], None]:

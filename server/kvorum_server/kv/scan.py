@@ -12,34 +12,52 @@ need only one step.
 
 from collections.abc import Callable, Iterator
 
-from kvorum_proto.command_pb2 import Range, Result
+from kvorum_proto.command_pb2 import EtcdItem, Item, Range, Result
 from kvorum_server.config import Config
 from kvorum_server.kv.history import History, current_rows
+from kvorum_server.kv.large_values import Values
 from kvorum_server.kv.mvcc import fill_item
 from kvorum_server.storage.engine import ROW_BYTES, EngineSnapshot, RowSource
 from kvorum_server.storage.rows import PREFIX_BYTES, unescape
 
 Rows = Iterator[tuple[bytes, bytes] | None]
-"""The iterator of a range scan. It yields (key in its storage encoding, encoded value and metadata)
-pairs in scan order.
+"""Current rows in scan order. None stands for skipped data, so that a scan can pause."""
 
-It yields None instead of a pair when it skips data, such as an old value, so that the caller can
-pause a long scan.
-"""
+READ_ROWS = 64
+"""The cost in rows of an uncached large value, whose read may wait for the disk."""
+
+MARK_KEYS = 256
+"""The number of keys between two marks of a count."""
+
+COUNTS_MAX = 8
 
 
 def range_rows(view: RowSource, history: History, query: Range) -> Rows:
-    """Return an iterator over the stored keys and values in the range of `query`. They are read at
-    ``query.revision``, or from the current state if that is 0.
-    """
+    """Return the rows in the range of `query` at ``query.revision``, or now if that is 0."""
     if query.revision:
         return history.versions_at(view, query)
-    return _without_prefix(current_rows(view, history.space, query))
+    return current_rows(view, history.space, query)
 
 
-def _without_prefix(rows: Iterator[tuple[bytes, bytes]]) -> Rows:
-    for key, version in rows:
-        yield key[PREFIX_BYTES:], version
+class Counts:
+    """Remembers recent counts, so that a paged list does not count its range for every page.
+
+    A *mark* maps a row key to the number of keys that follow it in a range, at one revision.
+    """
+
+    __slots__ = ("_marks",)
+
+    def __init__(self) -> None:
+        self._marks: dict[tuple[bytes, bytes, int], dict[bytes, int]] = {}
+
+    def marks(self, query: Range, revision: int) -> dict[bytes, int]:
+        """Return the marks of the ranges that end like `query`. The caller may add marks."""
+        name = (query.key, b"", revision) if query.reverse else (b"", query.range_end, revision)
+        marks = self._marks.pop(name, {})
+        self._marks[name] = marks
+        if len(self._marks) > COUNTS_MAX:
+            del self._marks[next(iter(self._marks))]
+        return marks
 
 
 class Budget:
@@ -77,76 +95,106 @@ class Budget:
 
 
 class Page:
-    """Builds the result of a range query. Call ``take`` for each row until it returns False."""
+    """Builds the result of a range query. Call ``take`` for each row until it returns 0."""
 
     __slots__ = (
+        "_add",
         "_budget",
-        "_count",
         "_count_only",
         "_keys_only",
-        "_limit_left",
+        "_limit",
         "_response",
+        "count",
         "result",
+        "values",
     )
 
-    def __init__(self, query: Range, revision: int, result: Result, budget: Budget | None) -> None:
-        """Create an empty page of results for the range query `query`.
-
-        `budget` limits the number and total size of the items. It may be None only for a count-only
-        query, which returns no items.
-        """
-        assert query.count_only or budget is not None, "a page of items needs a budget"
+    def __init__(
+        self,
+        query: Range,
+        revision: int,
+        result: Result,
+        budget: Budget,
+        values: Values,
+        *,
+        etcd_layout: bool = False,
+    ) -> None:
         self.result = result
-        self._response = result.range
-        self._response.revision = revision
-        self._count = 0
+        self.values = values
+        self.count = 0
+        self._response = response = result.range
+        response.revision = revision
+        if etcd_layout:
+            response.etcd_items.SetInParent()
+        self._add: Callable[[], Item | EtcdItem] = (
+            response.etcd_items.kvs.add if etcd_layout else response.items.add
+        )
         self._budget = budget
         self._count_only = query.count_only
         self._keys_only = query.keys_only
         # A count-only query ignores `limit`. The value -1 means no limit.
-        self._limit_left = query.limit if query.limit and not query.count_only else -1
+        self._limit = query.limit if query.limit and not query.count_only else -1
 
-    def take(self, escaped: bytes, version: bytes) -> bool:
-        """Add a key (`escaped`, in its storage encoding) and its `version` to this page of range
-        results, and return True. If the page is full, set ``next_key`` to the key and return False.
+    def take(self, row_key: bytes, version: bytes) -> int:
+        """Add a current row and return the bytes of its version, at least 1. If the page is full,
+        set ``next_key`` to the row's key and return 0.
         """
-        response = self._response
-        size = 0
-        if not self._count_only:
-            size = len(escaped) + (0 if self._keys_only else len(version))
-        if self._limit_left == 0 or (self._budget is not None and not self._budget.take(size)):
-            response.next_key = unescape(escaped)
-            return False
-        self._limit_left -= 1
-        if not self._count_only:
-            fill_item(response.items.add(), unescape(escaped), version, keys_only=self._keys_only)
-        self._count += 1
-        response.count = self._count
-        return True
+        key = unescape(row_key[PREFIX_BYTES:])
+        if self.count != self._limit:
+            size = 0 if self._count_only else len(row_key) - PREFIX_BYTES
+            if not (self._count_only or self._keys_only):
+                version = self.values.complete(row_key, version)
+                size += len(version)
+            if self._budget.take(size):
+                if not self._count_only:
+                    fill_item(self._add(), key, version, keys_only=self._keys_only)
+                self.count += 1
+                return max(1, len(version))
+        self._response.next_key = key
+        return 0
+
+    def finish(self) -> None:
+        """Set the count in the result."""
+        self._response.count = self.count
 
 
 class RangeScan:
-    """A range query that reads a storage engine snapshot in several steps, so that a large range
-    does not block the node. Call ``advance`` until it returns the result.
+    """A range query that reads a snapshot in steps: first a page, then the count if requested.
+
+    Call ``advance`` until it returns the result. `on_done` is then called with that result.
     """
 
-    __slots__ = ("_on_done", "_page", "_rows", "_slice_rows", "_snapshot")
+    __slots__ = (
+        "_count_only",
+        "_counted",
+        "_is_counting",
+        "_marks",
+        "_new_marks",
+        "_on_done",
+        "_page",
+        "_rows",
+        "_slice_rows",
+        "_snapshot",
+        "_with_total",
+    )
 
     def __init__(
         self,
+        query: Range,
         snapshot: EngineSnapshot,
         rows: Rows,
         page: Page,
         slice_rows: int,
+        marks: dict[bytes, int],
         on_done: Callable[[Result], None] | None = None,
     ) -> None:
-        """Create a scan that adds the stored keys and values from the iterator `rows` to the result
-        builder `page`.
-
-        Each step reads up to `slice_rows` rows. `on_done` is called with the result when the scan
-        completes.
-        """
         assert slice_rows > 0, "slice_rows must be positive"
+        self._count_only = self._is_counting = query.count_only
+        self._with_total = query.with_total
+        self._counted = 0
+        """The number of keys after the page."""
+        self._marks = marks
+        self._new_marks: list[tuple[bytes, int]] = []
         self._on_done = on_done
         self._snapshot = snapshot
         self._rows = rows
@@ -154,23 +202,59 @@ class RangeScan:
         self._slice_rows = slice_rows
 
     def advance(self) -> Result | None:
-        """Read the next batch of keys in the range. Return the query's result if the scan is
-        complete, or None if another call is needed.
-        """
+        """Read the next rows. Return the query's result, or None if another call is needed."""
         rows_left = self._slice_rows
+        if not self._is_counting:
+            rows_left = self._fill(rows_left)
+        if rows_left <= 0 or (self._is_counting and not self._count(rows_left)):
+            return None
+        self.close()
+        page = self._page
+        for row_key, counted in self._new_marks:
+            self._marks[row_key] = self._counted - counted
+        if self._with_total:
+            page.result.range.total = page.count + self._counted
+        if self._count_only:
+            page.count = self._counted
+        page.finish()
+        if self._on_done is not None:
+            self._on_done(page.result)
+        return page.result
+
+    def _fill(self, rows_left: int) -> int:
+        """Fill the page. Return the rest of `rows_left`, which is positive if it is complete."""
+        page, values = self._page, self._page.values
         for found in self._rows:
             if found is not None:
-                if not self._page.take(*found):
+                reads = values.reads
+                size = page.take(found[0], found[1])
+                if not size:
+                    self._is_counting, self._counted = self._with_total, 1
                     break
-                # Each full KiB of a row counts as one more row towards the limit of this step.
+                rows_left -= size // ROW_BYTES + (values.reads - reads) * READ_ROWS
+            rows_left -= 1
+            if rows_left <= 0:
+                break
+        return rows_left
+
+    def _count(self, rows_left: int) -> bool:
+        """Count up to `rows_left` more rows. Return whether the count is complete."""
+        marks, counted = self._marks, self._counted
+        has_marks = bool(marks)
+        for found in self._rows:
+            if found is not None:
+                counted += 1
+                if has_marks and found[0] in marks:
+                    counted += marks[found[0]]
+                    break
+                if counted % MARK_KEYS == 0:
+                    self._new_marks.append((found[0], counted))
                 rows_left -= len(found[1]) // ROW_BYTES
             rows_left -= 1
             if rows_left <= 0:
-                return None
-        self.close()
-        if self._on_done is not None:
-            self._on_done(self._page.result)
-        return self._page.result
+                break
+        self._counted = counted
+        return rows_left > 0
 
     def close(self) -> None:
         """Release the snapshot. Idempotent."""

@@ -101,8 +101,9 @@ def walk(cursor: Cursor, start: bytes, present: Present) -> Iterator[Row]:
             start = gaps.forwards(start)
         cursor.limited.seek(start)
         if cursor.limited.valid():
-            while cursor.limited.valid():
-                key = cursor.limited.key()
+            # `key` returns None at the end, which saves a call of `valid` per row.
+            while (found := cursor.limited.key()) is not None:
+                key = found
                 yield key, cursor.limited.value()
                 cursor.limited.next()
             start = key + b"\x00"

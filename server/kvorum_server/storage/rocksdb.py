@@ -97,9 +97,9 @@ class RocksEngine:
     creates the database directory. If `read_only` is true, the directory is not modified.
 
     The Python binding (rocksdict 0.3.29) holds the GIL in all calls except ``flush``,
-    ``compact_range`` and ``close``. RocksDB normally stalls writes when its background work falls
-    behind, which would block the event loop. These stalls are disabled, and the backlog is reported
-    as ``pressure`` in the engine's statistics instead.
+    ``compact_range``, ``close`` and a ``get`` of a list. RocksDB normally stalls writes when its
+    background work falls behind, which would block the event loop. These stalls are disabled, and
+    the backlog is reported as ``pressure`` in the engine's statistics instead.
 
     An open iterator would keep the database open after ``close``. Every iterator therefore belongs
     to a ``Cursor``, which the engine can release even while a caller holds the scan or snapshot.
@@ -146,6 +146,21 @@ class RocksEngine:
         except Exception as error:
             raise _failure("read", self._directory, error) from error
         return value
+
+    def peek(self, key: bytes) -> tuple[bool, bytes | None]:
+        """Return ``(True, get(key))``, or ``(False, None)`` if that would need a disk read."""
+        found = self._database.key_may_exist(key, True)
+        assert isinstance(found, tuple)
+        may_exist, value = found
+        return not may_exist or value is not None, value
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the value of each key. Releases the GIL; other threads may call it too."""
+        try:
+            values: list[bytes | None] = self._database.get(keys)  # type: ignore[arg-type, assignment]
+        except Exception as error:
+            raise _failure("read", self._directory, error) from error
+        return values
 
     def scan(
         self, start: bytes, end: bytes, *, reverse: bool = False

@@ -12,7 +12,7 @@ from kvorum_server.kv.history import WALKED_MAX, History
 from kvorum_server.storage.engine import Engine
 from kvorum_server.storage.memory import MemoryEngine
 from kvorum_server.storage.rocksdb import RocksEngine
-from kvorum_server.storage.rows import escape
+from kvorum_server.storage.rows import Table, escape, table_prefix
 from tests.unit.server.kv.kv_harness import SPACE, Harness
 
 KEYS = [b"a", b"a\x00", b"a\x00\xff", b"aa", b"b", b"c", b"\xff"]
@@ -64,7 +64,7 @@ def test_past_range_matches_versions_of_its_keys(engine: Engine, seed: int) -> N
         reverse = chance.random() < 0.5
         query = Range(key=start, range_end=end, revision=revision, reverse=reverse)
         expected = [
-            (escape(key), version)
+            (table_prefix(SPACE, Table.CURRENT) + escape(key), version)
             for key in sorted(KEYS, reverse=reverse)
             if start <= key < end
             and (version := history.version_at(engine, key, revision)) is not None

@@ -28,7 +28,7 @@ KEYS = [b"k%02d" % number for number in range(20)]
 
 
 class CountingEngine(MemoryEngine):
-    """An engine that counts the bytes that scans of its snapshots read."""
+    """An engine that counts the bytes that its snapshots read."""
 
     read_bytes = 0
 
@@ -39,7 +39,12 @@ class CountingEngine(MemoryEngine):
 class CountingSnapshot:
     def __init__(self, engine: CountingEngine, snapshot) -> None:
         self.engine, self.snapshot = engine, snapshot
-        self.get, self.close = snapshot.get, snapshot.close
+        self.close = snapshot.close
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self.snapshot.get(key)
+        self.engine.read_bytes += len(row or b"")
+        return row
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator:
         for key, row in self.snapshot.scan(start, end, reverse=reverse):
@@ -149,12 +154,13 @@ def test_restore_uses_the_layout_of_its_level(level: int, separate: list[bytes])
         (4, Range(keys_only=True)),
         (4, Range(count_only=True, revision=2)),
         (5, Range()),
-        (5, Range(revision=2)),
+        (5, Range(revision=20)),
     ],
 )
 def test_scan_step_is_bounded_in_bytes(level: int, query: Range) -> None:
     engine = CountingEngine()
     harness = filled(level, Config(scan_slice_rows=32), engine)
+    harness.restart()
     query.key, query.range_end = b"k", b"l"
     scan = harness.machine.read(Query(range=query), harness.stamp)
     assert not isinstance(scan, Result)
