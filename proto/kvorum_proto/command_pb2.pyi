@@ -871,7 +871,7 @@ class AuthState(_message.Message):
     def __init__(self, enabled: bool = ..., token_key: _Optional[bytes] = ..., last_number: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "members", "users", "consistency", "staleness_ms_max", "asked_at", "origin")
+    __slots__ = ("get", "range", "lease", "leases", "validate", "transactions", "reserve", "txn", "members", "users", "consistency", "staleness_ms_max", "asked_at", "any_replica", "origin")
     class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         LINEARIZABLE: _ClassVar[Query.Consistency]
@@ -887,11 +887,13 @@ class Query(_message.Message):
     VALIDATE_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
     RESERVE_FIELD_NUMBER: _ClassVar[int]
+    TXN_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     STALENESS_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     ASKED_AT_FIELD_NUMBER: _ClassVar[int]
+    ANY_REPLICA_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     get: Get
     range: Range
@@ -900,13 +902,15 @@ class Query(_message.Message):
     validate: Validate
     transactions: TransactionsQuery
     reserve: Reserve
+    txn: Txn
     members: MembersQuery
     users: UsersQuery
     consistency: Query.Consistency
     staleness_ms_max: int
     asked_at: int
+    any_replica: bool
     origin: str
-    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, get: _Optional[_Union[Get, _Mapping]] = ..., range: _Optional[_Union[Range, _Mapping]] = ..., lease: _Optional[_Union[LeaseQuery, _Mapping]] = ..., leases: _Optional[_Union[LeasesQuery, _Mapping]] = ..., validate: _Optional[_Union[Validate, _Mapping]] = ..., transactions: _Optional[_Union[TransactionsQuery, _Mapping]] = ..., reserve: _Optional[_Union[Reserve, _Mapping]] = ..., txn: _Optional[_Union[Txn, _Mapping]] = ..., members: _Optional[_Union[MembersQuery, _Mapping]] = ..., users: _Optional[_Union[UsersQuery, _Mapping]] = ..., consistency: _Optional[_Union[Query.Consistency, str]] = ..., staleness_ms_max: _Optional[int] = ..., asked_at: _Optional[int] = ..., any_replica: bool = ..., origin: _Optional[str] = ...) -> None: ...
 
 class Get(_message.Message):
     __slots__ = ("key", "revision")

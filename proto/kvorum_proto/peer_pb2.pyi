@@ -137,7 +137,7 @@ class PeerFrame(_message.Message):
     def __init__(self, hello: _Optional[_Union[PeerHello, _Mapping]] = ..., bootstrap: _Optional[_Union[Bootstrap, _Mapping]] = ..., envelopes: _Optional[_Iterable[_Union[Envelope, _Mapping]]] = ..., members: _Optional[_Iterable[_Union[InitialMember, _Mapping]]] = ..., log_end: _Optional[_Union[LogPosition, _Mapping]] = ..., refusal: _Optional[str] = ..., heartbeat_requests: _Optional[_Union[HeartbeatRequests, _Mapping]] = ..., heartbeat_responses: _Optional[_Union[HeartbeatResponses, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("group", "source_replica", "target_replica", "pre_vote_request", "pre_vote_response", "vote_request", "vote_response", "append_request", "append_response", "timeout_now", "farewell", "snapshot_chunk", "snapshot_response", "replica_removed", "group_call", "state_hash", "state_damage", "snapshot_wanted", "committed", "group_answer", "log_request", "log_response")
+    __slots__ = ("group", "source_replica", "target_replica", "pre_vote_request", "pre_vote_response", "vote_request", "vote_response", "append_request", "append_response", "timeout_now", "farewell", "snapshot_chunk", "snapshot_response", "replica_removed", "group_call", "state_hash", "state_damage", "snapshot_wanted", "committed", "group_answer", "log_request", "log_response", "read_index_request", "read_index_response")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     SOURCE_REPLICA_FIELD_NUMBER: _ClassVar[int]
     TARGET_REPLICA_FIELD_NUMBER: _ClassVar[int]
@@ -160,6 +160,8 @@ class Envelope(_message.Message):
     GROUP_ANSWER_FIELD_NUMBER: _ClassVar[int]
     LOG_REQUEST_FIELD_NUMBER: _ClassVar[int]
     LOG_RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    READ_INDEX_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    READ_INDEX_RESPONSE_FIELD_NUMBER: _ClassVar[int]
     group: int
     source_replica: int
     target_replica: int
@@ -182,7 +184,9 @@ class Envelope(_message.Message):
     group_answer: GroupAnswer
     log_request: LogRequest
     log_response: LogResponse
-    def __init__(self, group: _Optional[int] = ..., source_replica: _Optional[int] = ..., target_replica: _Optional[int] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., farewell: _Optional[_Union[Farewell, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_response: _Optional[_Union[SnapshotResponse, _Mapping]] = ..., replica_removed: _Optional[_Union[ReplicaRemoved, _Mapping]] = ..., group_call: _Optional[_Union[GroupCall, _Mapping]] = ..., state_hash: _Optional[_Union[StateHash, _Mapping]] = ..., state_damage: _Optional[_Union[StateDamage, _Mapping]] = ..., snapshot_wanted: _Optional[_Union[SnapshotWanted, _Mapping]] = ..., committed: _Optional[_Union[Committed, _Mapping]] = ..., group_answer: _Optional[_Union[GroupAnswer, _Mapping]] = ..., log_request: _Optional[_Union[LogRequest, _Mapping]] = ..., log_response: _Optional[_Union[LogResponse, _Mapping]] = ...) -> None: ...
+    read_index_request: ReadIndexRequest
+    read_index_response: ReadIndexResponse
+    def __init__(self, group: _Optional[int] = ..., source_replica: _Optional[int] = ..., target_replica: _Optional[int] = ..., pre_vote_request: _Optional[_Union[PreVoteRequest, _Mapping]] = ..., pre_vote_response: _Optional[_Union[PreVoteResponse, _Mapping]] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_response: _Optional[_Union[VoteResponse, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_response: _Optional[_Union[AppendResponse, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., farewell: _Optional[_Union[Farewell, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_response: _Optional[_Union[SnapshotResponse, _Mapping]] = ..., replica_removed: _Optional[_Union[ReplicaRemoved, _Mapping]] = ..., group_call: _Optional[_Union[GroupCall, _Mapping]] = ..., state_hash: _Optional[_Union[StateHash, _Mapping]] = ..., state_damage: _Optional[_Union[StateDamage, _Mapping]] = ..., snapshot_wanted: _Optional[_Union[SnapshotWanted, _Mapping]] = ..., committed: _Optional[_Union[Committed, _Mapping]] = ..., group_answer: _Optional[_Union[GroupAnswer, _Mapping]] = ..., log_request: _Optional[_Union[LogRequest, _Mapping]] = ..., log_response: _Optional[_Union[LogResponse, _Mapping]] = ..., read_index_request: _Optional[_Union[ReadIndexRequest, _Mapping]] = ..., read_index_response: _Optional[_Union[ReadIndexResponse, _Mapping]] = ...) -> None: ...
 
 class Entry(_message.Message):
     __slots__ = ("index", "term", "kind", "stamp", "level", "payload")
@@ -385,6 +389,28 @@ class Committed(_message.Message):
     term: int
     commit: int
     def __init__(self, term: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
+
+class ReadIndexRequest(_message.Message):
+    __slots__ = ("term", "boot", "counter")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    boot: int
+    counter: int
+    def __init__(self, term: _Optional[int] = ..., boot: _Optional[int] = ..., counter: _Optional[int] = ...) -> None: ...
+
+class ReadIndexResponse(_message.Message):
+    __slots__ = ("term", "boot", "counter", "index")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    COUNTER_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    boot: int
+    counter: int
+    index: int
+    def __init__(self, term: _Optional[int] = ..., boot: _Optional[int] = ..., counter: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ("term",)

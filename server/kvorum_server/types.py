@@ -471,6 +471,36 @@ class Committed:
     commit: int
 
 
+@dataclass(slots=True, unsafe_hash=True)
+class ReadIndexRequest:
+    """A follower's request for a read index. (``boot``, ``counter``) is its id."""
+
+    term: Final[int]
+    boot: Final[int]
+    counter: Final[int]
+
+    def __init__(self, term: int, boot: int, counter: int) -> None:
+        self.term = term
+        self.boot = boot
+        self.counter = counter
+
+
+@dataclass(slots=True, unsafe_hash=True)
+class ReadIndexResponse:
+    """The leader's commit index, for one request. The entry at ``index`` is of ``term``."""
+
+    term: Final[int]
+    boot: Final[int]
+    counter: Final[int]
+    index: Final[int]
+
+    def __init__(self, term: int, boot: int, counter: int, index: int) -> None:
+        self.term = term
+        self.boot = boot
+        self.counter = counter
+        self.index = index
+
+
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
     """Leader transfer: the receiver starts an election immediately (Ongaro's thesis, 3.10)."""
@@ -586,6 +616,8 @@ ConsensusMessage = (
     | HeartbeatRequest
     | HeartbeatResponse
     | Committed
+    | ReadIndexRequest
+    | ReadIndexResponse
     | TimeoutNow
     | LeaderStepDown
 )

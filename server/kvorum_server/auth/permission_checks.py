@@ -114,6 +114,8 @@ def authorize_query(permissions: Permissions, query: Query, lease_keys: LeaseKey
             return _read(permissions, query.get.key)
         case "range":
             return _read(permissions, query.range.key, query.range.range_end)
+        case "txn":
+            return _check_txn(permissions, query.txn, lease_keys)
         case "validate":
             return _check_part(permissions, query.validate.part)
         case "reserve":

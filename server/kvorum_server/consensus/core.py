@@ -18,7 +18,7 @@ from kvorum_server.consensus.freshness import Freshness
 from kvorum_server.consensus.leader import Leader
 from kvorum_server.consensus.log import Log
 from kvorum_server.consensus.quorum import halves
-from kvorum_server.consensus.reads import ReadRounds
+from kvorum_server.consensus.reads import FollowerReads, ReadRounds
 from kvorum_server.consensus.ready import (
     ProposeRejection,
     Randomness,
@@ -132,6 +132,7 @@ class ConsensusCore:
         self.commit = max(hard_state.commit, applied, self.log.start_index)
         self.leader: ReplicaId | None = None
         self.reads = ReadRounds(boot)
+        self.follower_reads = FollowerReads(boot)
         self.freshness = Freshness()
         self.disk_full = False
         self.watched = False
@@ -271,16 +272,17 @@ class ConsensusCore:
             return ProposeRejection.NOT_LEADER
         return self.state.reconfigure(configuration, stamp, level)
 
-    def read(self, token: int) -> bool:
-        """Queue a linearizable read until the next round of heartbeats confirms leadership (Raft's
-        ReadIndex). The outcome is later reported in ``Ready.reads`` under the id `token`.
+    def read(self, token: int, *, any_replica: bool = False) -> bool:
+        """Obtain a read index, which is later reported in ``Ready.reads`` under the id `token`.
 
-        Return False if this replica is not the leader or has lost its state.
+        Return False if this replica cannot. A follower tries only with `any_replica`.
         """
-        if not isinstance(self.state, Leader) or self.rebuilding:
+        if self.rebuilding:
             return False
-        self.reads.queue(token)
-        return True
+        if isinstance(self.state, Leader):
+            self.reads.queue(token)
+            return True
+        return any_replica and isinstance(self.state, Follower) and self.state.read(token)
 
     def appended(self, index: int, term: int) -> None:
         """Record that a batch of log entries has been synced to disk. `index` and `term` identify
@@ -645,6 +647,7 @@ class ConsensusCore:
         """
         assert self.has_vote(), "only voters may campaign"
         assert not isinstance(self.state, Leader), "a leader must not campaign"
+        self.output.reads += self.follower_reads.reject_all()
         self.leader = None
         self._restart_timeout()
         candidate = Candidate(self, is_pre_vote=True, connection_lost=connection_lost)
@@ -669,6 +672,7 @@ class ConsensusCore:
         """
         assert self.has_vote(), "only voters may campaign"
         self._enter_term(self.elections.next_term(self.term, self.replica))
+        self.output.reads += self.follower_reads.reject_all()
         self.vote = self.replica
         self.leader = None
         self._restart_timeout()
@@ -695,7 +699,7 @@ class ConsensusCore:
             self.output.snapshot_targets.clear()
         if term > self.term:
             self._enter_term(term)
-        self.output.reads += self.reads.reject_all()
+        self.output.reads += self.reads.reject_all() + self.follower_reads.reject_all()
         self.leader = leader
         self._restart_timeout()
         self.state = Follower(self)

@@ -6,6 +6,7 @@ has acknowledged is durable.
 
 from typing import TYPE_CHECKING
 
+from kvorum_server.consensus.ready import ReadReady
 from kvorum_server.types import (
     AppendRequest,
     AppendResponse,
@@ -16,6 +17,7 @@ from kvorum_server.types import (
     LeaderStepDown,
     LogRequest,
     LogResponse,
+    ReadIndexResponse,
     ReplicaId,
     TimeoutNow,
 )
@@ -65,13 +67,17 @@ class Follower:
         return max(self._reached_at, self.core.fresh_at)
 
     def tick(self) -> bool:
-        """Start an election if the election timeout has expired, and return whether one started.
-        The timeout is longer than usual while this replica's state machine data is lost.
-        """
+        """Run the timeouts of reads and elections, and return whether one expired."""
         core = self.core
+        reads = core.follower_reads
+        is_overdue = bool(reads.in_flight) and (
+            core.ticks - reads.sent_at >= core.config.election_ticks_min
+        )
+        if is_overdue:
+            core.output.reads += reads.reject_all()
         timeout = core.timeout * (REBUILDING_WAIT_TIMEOUTS if core.rebuilding else 1)
         if core.elapsed < timeout or not core.has_vote():
-            return False
+            return is_overdue
         core.campaign(connection_lost=core.leader in core.disconnected)
         return True
 
@@ -88,6 +94,8 @@ class Follower:
                 core.follow(source)
                 assert isinstance(core.state, Follower), "follow() must make this a follower"
                 core.state.handle_heartbeat(source, message)
+            case ReadIndexResponse():
+                self._handle_read_index(message)
             case Committed():
                 core.follow(source)
                 assert message.commit <= core.log.last_index, "the commit index exceeds the log"
@@ -104,6 +112,37 @@ class Follower:
             case _:
                 # Ignore responses meant for an earlier role, and commands from a non-leader.
                 return
+
+    def read(self, token: int) -> bool:
+        """Request a read index for `token`. Return False if the leader should serve the read."""
+        core = self.core
+        # A replica with a full disk receives no entries.
+        if not core.has_leader_contact or core.leader in core.disconnected or core.disk_full:
+            return False
+        core.follower_reads.waiting.append(token)
+        self._request_read_index()
+        return True
+
+    def _request_read_index(self) -> None:
+        core = self.core
+        request = core.follower_reads.next_request(core.term, core.ticks)
+        if request is not None:
+            assert core.leader is not None, "reads are rejected when the leader is lost"
+            core.send(core.leader, request)
+
+    def _handle_read_index(self, response: ReadIndexResponse) -> None:
+        core = self.core
+        index = response.index
+        if index > core.commit and self._matches_leader(index):
+            core.commit_to(index)
+        is_far_behind = index - core.log.last_index > core.config.learner_lag_entries_max
+        for token in core.follower_reads.take(response):
+            core.output.reads.append(ReadReady(token, None if is_far_behind else index))
+        self._request_read_index()
+
+    def _matches_leader(self, index: int) -> bool:
+        """Return whether the log is known to match the leader's up to `index`."""
+        return self.core.log.term_of(index) == self.core.term
 
     def _append(self, source: ReplicaId, request: AppendRequest) -> None:
         """Handle the leader's AppendEntries request (Raft paper, figure 2)."""

@@ -23,6 +23,8 @@ from kvorum_server.types import (
     EntryKind,
     HeartbeatRequest,
     HeartbeatResponse,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ReplicaId,
     TimeoutNow,
 )
@@ -192,12 +194,13 @@ class Leader:
         return waited < timeout
 
     def step(self, source: ReplicaId, message: ConsensusMessage) -> None:
-        """Handle a follower's response to an append request or a heartbeat of the current term.
-        Ignore the message if the sender `source` is not a member of the group.
-        """
+        """Handle a follower's message of the current term. Ignore non-members."""
         is_from_leader = isinstance(message, (AppendRequest, HeartbeatRequest, Committed))
         assert not is_from_leader, "two leaders in one term"
         progress = self.followers.get(source)
+        if progress is not None and isinstance(message, ReadIndexRequest):
+            self._handle_read_index_request(source, message)
+            return
         if progress is None or not isinstance(message, (AppendResponse, HeartbeatResponse)):
             return  # a non-member, or a vote that arrived after the election
         progress.responded_at = self.core.ticks
@@ -533,6 +536,24 @@ class Leader:
 
     # --- Read rounds ---
 
+    def _handle_read_index_request(self, source: ReplicaId, request: ReadIndexRequest) -> None:
+        if self._may_serve_reads() and self._is_confirmed_by(source):
+            self._send_read_index(source, request, self.core.commit)
+        else:
+            self.core.reads.queue_request(source, request)
+
+    def _is_confirmed_by(self, follower: ReplicaId) -> bool:
+        """Return whether a request of `follower` needs no round.
+
+        The follower was in this term after its reads arrived, as a heartbeat response would prove.
+        That says nothing about later reads, so the request confirms only itself.
+        """
+        return has_quorum(self.core.log.configuration, (self.core.replica, follower))
+
+    def _send_read_index(self, follower: ReplicaId, request: ReadIndexRequest, index: int) -> None:
+        response = ReadIndexResponse(self.core.term, request.boot, request.counter, index)
+        self.core.send(follower, response)
+
     def _start_freshness_round(self) -> None:
         """Start a round of heartbeats that confirms leadership (Raft's ReadIndex), although no
         reads are waiting. Replicas use the confirmation to bound the staleness of their data.
@@ -579,9 +600,12 @@ class Leader:
         """
         core = self.core
         was_in_flight = core.reads.round is not NO_ROUND
+        requests = core.reads.requests
         core.output.reads += core.reads.confirmed(core.log.configuration)
         if was_in_flight and core.reads.round is NO_ROUND:
             self._not_contacted.clear()
+            for follower, request in requests.items():
+                self._send_read_index(follower, request, core.reads.index)
             # Save a timestamp to send to each follower in later heartbeats. The follower uses it
             # to bound the staleness of its data.
             #

@@ -3,13 +3,22 @@
 A leader may have been deposed without knowing it. Before it serves a read, it records its commit
 index and confirms its leadership with a heartbeat to a quorum. Once the quorum has responded and
 that index is applied, the state contains every write acknowledged before the read arrived.
+
+A follower requests such an index from the leader, and serves the read once it has applied it.
 """
 
 from dataclasses import dataclass, field
 
 from kvorum_server.consensus.quorum import has_quorum
 from kvorum_server.consensus.ready import ReadReady
-from kvorum_server.types import NO_ROUND, Configuration, ReadRound, ReplicaId
+from kvorum_server.types import (
+    NO_ROUND,
+    Configuration,
+    ReadIndexRequest,
+    ReadIndexResponse,
+    ReadRound,
+    ReplicaId,
+)
 
 
 @dataclass(slots=True)
@@ -38,6 +47,9 @@ class ReadRounds:
 
     They are probably the fastest, so the leader contacts them first for the next batch.
     """
+    requests: dict[ReplicaId, ReadIndexRequest] = field(default_factory=dict)
+    """The followers' requests that the round in flight confirms."""
+    _waiting_requests: dict[ReplicaId, ReadIndexRequest] = field(default_factory=dict)
     _waiting: list[int] = field(default_factory=list)
     _in_flight: list[int] = field(default_factory=list)
     _acknowledged: set[ReplicaId] = field(default_factory=set)
@@ -48,6 +60,10 @@ class ReadRounds:
         """
         self._waiting.append(token)
 
+    def queue_request(self, follower: ReplicaId, request: ReadIndexRequest) -> None:
+        """Queue a follower's request for the next round, in place of its earlier one."""
+        self._waiting_requests[follower] = request
+
     def can_start(self) -> bool:
         """Return whether the leader should start a round of heartbeats to confirm linearizable
         reads. That is the case if reads are queued and no earlier reads still await confirmation.
@@ -55,12 +71,12 @@ class ReadRounds:
         # A round without reads may be in flight, because the leader also runs rounds to let
         # followers bound the staleness of their data. The new round replaces such a round
         # immediately.
-        return bool(self._waiting) and not self._in_flight
+        return bool(self._waiting or self._waiting_requests) and not self.has_reads
 
     @property
     def has_reads(self) -> bool:
         """Whether any linearizable reads wait for the round of heartbeats that is in flight."""
-        return bool(self._in_flight)
+        return bool(self._in_flight or self.requests)
 
     def start(self, commit: int, leader: ReplicaId) -> ReadRound:
         """Start a round of heartbeats that confirms leadership for all queued reads, and return the
@@ -72,10 +88,11 @@ class ReadRounds:
         Call this only after the leader has committed an entry of its own term. Before that,
         `commit` may omit writes that the previous leader acknowledged (etcd issue 7331).
         """
-        assert not self._in_flight, "one round with reads at a time"
+        assert not self.has_reads, "one round with reads at a time"
         self.counter += 1
         self.round = ReadRound(self.boot, self.counter)
         self._in_flight, self._waiting = self._waiting, []
+        self.requests, self._waiting_requests = self._waiting_requests, {}
         self.index = commit
         self._acknowledged = {leader}
         assert self.counter != NO_ROUND.counter, "a round must differ from NO_ROUND"
@@ -100,7 +117,7 @@ class ReadRounds:
         """
         if self.round is NO_ROUND or not has_quorum(configuration, self._acknowledged):
             return []
-        if self._in_flight:
+        if self.has_reads:
             self.confirmers = frozenset(self._acknowledged)
         served = [ReadReady(token, self.index) for token in self._in_flight]
         self._end()
@@ -110,10 +127,46 @@ class ReadRounds:
         """Reject all queued and in-flight reads, because leadership was lost."""
         rejected = [ReadReady(token, None) for token in self._in_flight + self._waiting]
         self._end()
-        self._waiting = []
+        self._waiting, self._waiting_requests = [], {}
         return rejected
 
     def _end(self) -> None:
         self.round = NO_ROUND
         self._in_flight = []
+        self.requests = {}
         self._acknowledged = set()
+
+
+class FollowerReads:
+    """The reads for which a follower needs a read index. One request is in flight at a time."""
+
+    def __init__(self, boot: int) -> None:
+        self.boot = boot
+        self.counter = 0
+        self.sent_at = 0
+        """The tick at which the request in flight was sent."""
+        self.waiting: list[int] = []
+        """The reads that arrived after that request was sent, and therefore cannot use it."""
+        self.in_flight: list[int] = []
+
+    def next_request(self, term: int, ticks: int) -> ReadIndexRequest | None:
+        """Return a request for all waiting reads, or None if none can be sent now."""
+        if self.in_flight or not self.waiting:
+            return None
+        self.counter += 1
+        self.sent_at = ticks
+        self.in_flight, self.waiting = self.waiting, []
+        return ReadIndexRequest(term, self.boot, self.counter)
+
+    def take(self, response: ReadIndexResponse) -> list[int]:
+        """Remove and return the reads that `response` belongs to."""
+        if response.boot != self.boot or response.counter != self.counter:
+            return []
+        tokens, self.in_flight = self.in_flight, []
+        return tokens
+
+    def reject_all(self) -> list[ReadReady]:
+        """Reject all reads. A late response to the request in flight has no effect."""
+        rejected = [ReadReady(token, None) for token in self.in_flight + self.waiting]
+        self.in_flight, self.waiting = [], []
+        return rejected

@@ -37,7 +37,7 @@ class ReadReady:
     """Permission to serve a batch of linearizable reads once the log is applied up to ``index``.
     ``token`` is the id under which the batch was queued.
 
-    If ``index`` is None, leadership was lost and the reads must be rejected.
+    If ``index`` is None, no read index could be obtained and the reads must be rejected.
     """
 
     token: int

@@ -33,6 +33,7 @@ from kvorum_proto.command_pb2 import (
 )
 from kvorum_proto.store_pb2 import TxnRequest
 from kvorum_proto.wire.tokens import TokenRange, tag_of
+from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.auth.accounts import USERS_MAX
 from kvorum_server.config import Config
 from kvorum_server.kv.rejection import Rejection, check_token
@@ -134,6 +135,13 @@ class Admission:
                 "transaction twice"
             ).error
         return None
+
+    def check_txn_query(self, txn: Txn) -> None:
+        """Raise Rejection unless `txn` is valid and only reads."""
+        if not is_read_only(txn):
+            raise _invalid("a txn in a query may only read; send a txn that writes as a command")
+        self._request(txn.ByteSize())
+        self._txn_contents(txn)
 
     # --- Checks by command ---
 
@@ -356,12 +364,14 @@ def check_command_lengths(submission: Submission, config: Config) -> Error | Non
 def check_query_lengths(query: Query, config: Config) -> Error | None:
     """Return an error if a list in `query` is too long. Call this before iterating over it."""
     arm = query.WhichOneof("query")
-    if arm in ("validate", "reserve"):
-        tolerated = QUERY_KEYS_MAX + min(len(query.validate.part.reads), VALIDATED_READS_MAX)
-        try:
+    try:
+        if arm == "txn":
+            count_txn(query.txn, config)
+        elif arm in ("validate", "reserve"):
+            tolerated = QUERY_KEYS_MAX + min(len(query.validate.part.reads), VALIDATED_READS_MAX)
             _count_part(getattr(query, arm).part, config.transaction_keys_max, tolerated)
-        except Rejection as rejection:
-            return rejection.error
+    except Rejection as rejection:
+        return rejection.error
     return None
 
 

@@ -41,7 +41,7 @@ from kvorum_server.kv.cache import RowCache
 from kvorum_server.kv.changes import Changes
 from kvorum_server.kv.compaction import Cleaner, Retention
 from kvorum_server.kv.delete_pacing import DeletePacing
-from kvorum_server.kv.footprint import PLAIN_WRITES
+from kvorum_server.kv.footprint import PLAIN_WRITES, footprint_of_write
 from kvorum_server.kv.history import History
 from kvorum_server.kv.lease import (
     TIMESTAMP_INTERVAL_MS,
@@ -485,9 +485,31 @@ class KvMachine:
         try:
             if query.HasField("reserve"):
                 return self._reserve(query.reserve, log_time, last_index)
+            if query.HasField("txn"):
+                return self._read_txn(query, log_time)
             return self._queries.answer(query, log_time)
         except Rejection as rejection:
             return self._with_range_limit(rejection.result())
+
+    def _read_txn(self, query: Query, log_time: int) -> Result:
+        """Run a read-only txn. Like a range, a blocked retry is queued ahead of new writers."""
+        self._admission.check_txn_query(query.txn)
+        result, queue = Result(), self._transactions.queue
+        is_retry = bool(query.asked_at) and query.consistency != Query.STALE
+        footprint = footprint_of_write(Submission(txn=query.txn)) if is_retry else None
+        budget = Budget(self._config)
+        execution = TxnExecution(self._versions, self._operations, budget, FEATURE_LEVEL)
+        try:
+            execution.read(query.txn, result)
+        except Rejection as rejection:
+            if rejection.error.code == ErrorCode.LOCKED:
+                rejection.error.log_time = log_time
+                if footprint is not None:
+                    queue.wait(footprint, log_time)
+            raise
+        if footprint is not None:
+            queue.leave(footprint)
+        return result
 
     def _reserve(self, request: Reserve, log_time: int, last_index: int) -> Result:
         """Queue a transaction for the keys that it will use, so that it has priority over later

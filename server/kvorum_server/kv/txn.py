@@ -83,6 +83,10 @@ class TxnExecution:
             self._versions.roll_back()
             raise
 
+    def read(self, txn: Txn, result: Result) -> None:
+        """Run the read-only `txn` outside the log, and fill in `result`."""
+        self._run(txn, self._choose(txn), result)
+
     def _run(self, txn: Txn, path: Path, result: Result) -> None:
         """Run the success operations of `txn` if ``path.succeeded`` is true, or else its failure
         operations. Store their results in `result`.

@@ -318,7 +318,8 @@ class ReplicaManager:
         return applying
 
     def _must_delay_apply(self, replica: Replica) -> bool:
-        return (bool(self._writes) or self._engine_is_behind) and not replica.is_leader
+        awaits_sync = bool(self._writes) and not replica.requests.reads.waiting
+        return (awaits_sync or self._engine_is_behind) and not replica.is_leader
 
     def _activate(self, replica: Replica) -> Replica:
         """Mark `replica` as having pending work, and return it. Only marked replicas are visited
@@ -354,7 +355,7 @@ class ReplicaManager:
                 replica = self._find(event.connection, event.group, event.ids, outbox)
                 if replica is not None:
                     authorizer = self.access.authorizer(event, replica)
-                    replica.requests.submit_queries(event, authorizer, outbox)
+                    replica.requests.submit_queries(event, self._level, authorizer, outbox)
             case Ticked():
                 self._tick(event, outbox)
             case PeerConnected():

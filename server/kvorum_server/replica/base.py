@@ -9,6 +9,7 @@ A ``typing.Protocol`` would also work, but calls through it are slower when comp
 
 from collections.abc import Callable
 
+from kvorum_proto.command_pb2 import NOT_LEADER, Error, Result
 from kvorum_server.consensus.core import ConsensusCore
 from kvorum_server.consensus.ready import ProposeRejection
 from kvorum_server.events import Transition
@@ -201,6 +202,12 @@ class ReplicaBase:
         if ids:
             term, revision = self.consensus.term, self.machine.status().revision
             outbox.reply(connection, self.group, ids, results, term, self.log_time, revision)
+
+    def not_leader(self) -> Result:
+        """Return the error that redirects a client to the leader."""
+        address = self.leader_address()
+        text = "this node does not lead the group" if address else "no leader of the group is known"
+        return Result(error=Error(code=NOT_LEADER, message=text, leader=address))
 
     def send_keep_alive(self, connection: int, outbox: Outbox) -> None:
         """Queue a reply without results, which shows a client that its query is still running."""

@@ -3,19 +3,21 @@
 A linearizable query uses Raft's ReadIndex protocol (Ongaro's thesis, 6.4):
 
 1. Queries that arrive together form a batch. The batch's id is called its *token*.
-2. The leader confirms its leadership with one round of heartbeats for the whole batch.
+2. The leader confirms its leadership with one round of heartbeats for the whole batch. A follower
+   requests that confirmation from the leader.
 3. The consensus algorithm reports the log index that the batch must see.
 4. The queries run once the replica has applied its log up to that index.
 
 On the leader, a query that is blocked by a transaction's lock also stays queued. The leader retries
-the query after applying the next log entry, which is faster than a retry by the client.
+the query after applying the next log entry, which is faster than a retry by the client. A
+follower redirects such a query to the leader.
 """
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-from kvorum_proto.command_pb2 import LOCKED, Query, Result
+from kvorum_proto.command_pb2 import LOCKED, Query, Result, Txn
 from kvorum_server.config import Config
 from kvorum_server.replica.base import ReplicaBase
 from kvorum_server.replica.outbox import Outbox
@@ -165,7 +167,8 @@ class ReadQueue:
         self._config = config
         self._new: list[Waiting] = []
         self._sealed: dict[int, list[Waiting]] = {}
-        self._allowed: deque[tuple[int, list[Waiting]]] = deque()
+        self._allowed: deque[tuple[int, int, list[Waiting]]] = deque()
+        """(read index, tick at which it was obtained, queries) of each batch."""
         self._stale: list[Waiting] = []
         self._points: RoundRobin[PendingRead] = RoundRobin()
         self._ranges: RoundRobin[PendingRead] = RoundRobin()
@@ -216,7 +219,18 @@ class ReadQueue:
         """Let the batch of linearizable queries with the id `token` run as soon as the log is
         applied up to `index`.
         """
-        self._allowed.append((index, self._sealed.pop(token, [])))
+        self._allowed.append((index, self._replica.consensus.ticks, self._sealed.pop(token, [])))
+
+    def take_overdue(self) -> list[tuple[int, int]]:
+        """Remove the queries whose read index this follower has not reached within an election
+        timeout. Return the (connection, request id) of each.
+        """
+        overdue: list[Waiting] = []
+        oldest = self._replica.consensus.ticks - self._config.election_ticks_min
+        while self._allowed and self._allowed[0][1] <= oldest and not self._replica.is_leader:
+            overdue += self._allowed.popleft()[2]
+        self.waiting -= len(overdue)
+        return [(connection, request) for connection, request, _, _ in overdue]
 
     def reject(self, token: int) -> list[tuple[int, int]]:
         """Remove a batch of linearizable queries, because this replica could not confirm its
@@ -239,7 +253,7 @@ class ReadQueue:
         applied = replica.applied[0]
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
-            ready += self._allowed.popleft()[1]
+            ready += self._allowed.popleft()[2]
         if self._stale:
             ready += self._stale
             self._stale = []
@@ -297,8 +311,7 @@ class ReadQueue:
         responses.budget.points -= 1
         outcome = self._replica.machine.read(read.query, self._replica.log_time)
         if isinstance(outcome, Result):
-            if not self._hold_if_locked(connection, request, read, outcome):
-                responses.add(connection, request, read, outcome)
+            self._finish(connection, request, read, outcome, responses)
         else:
             read.scan = outcome
             self._open[connection] = self._open.get(connection, 0) + 1
@@ -323,8 +336,7 @@ class ReadQueue:
                 self._close(connection)
                 outcome = scan.advance() or scan
             if isinstance(outcome, Result):
-                if not self._hold_if_locked(connection, request, read, outcome):
-                    responses.add(connection, request, read, outcome)
+                self._finish(connection, request, read, outcome, responses)
             else:
                 read.scan = outcome
                 self._open[connection] = self._open.get(connection, 0) + 1
@@ -334,6 +346,22 @@ class ReadQueue:
             is_at_limit = self._open[connection] >= SCANS_OPEN_MAX
             self._ranges.put(connection, request, read, first=is_at_limit)
 
+    def _finish(
+        self,
+        connection: int,
+        request: int,
+        read: PendingRead,
+        result: Result,
+        responses: "ReadResponses",
+    ) -> None:
+        """Respond with `result`, unless the query can wait for the lock that blocked it."""
+        if result.error.code == LOCKED and read.query.consistency != Query.STALE:
+            if read.query.any_replica and not self._replica.is_leader:
+                result = self._replica.not_leader()
+            elif self._hold(connection, request, read, result):
+                return
+        responses.add(connection, request, read, result)
+
     def _first_slice_rows(self, query: Query) -> int:
         """Estimate how many storage rows the range query `query` reads in its first step. A large
         query runs in several steps of limited size.
@@ -341,6 +369,8 @@ class ReadQueue:
         slice_rows = self._config.scan_slice_rows
         if query.HasField("reserve"):
             return RANGE_ROWS_MIN
+        if query.HasField("txn"):
+            return slice_rows if _may_scan(query.txn) else RANGE_ROWS_MIN
         wanted = query.range
         if wanted.count_only or wanted.revision:
             return slice_rows
@@ -372,20 +402,16 @@ class ReadQueue:
             queue = self._points if read.query.HasField("get") else self._ranges
             queue.put(connection, request, read)
 
-    def _hold_if_locked(
+    def _hold(
         self,
         connection: int,
         request: int,
         read: PendingRead,
         result: Result,
     ) -> bool:
-        """Postpone a query if its `result` shows that a transaction has locked the queried keys.
-        Return True if the query will be retried later, or False if `result` is final.
-        """
+        """Postpone a query whose `result` is LOCKED. Return False if that result is final."""
         replica = self._replica
         query, log_time = read.query, replica.log_time
-        if result.error.code != LOCKED or query.consistency == Query.STALE:
-            return False
         if read.locked_since is None:
             read.locked_since = log_time
         if not replica.is_leader or log_time - read.locked_since > LOCKED_MS_MAX:
@@ -433,7 +459,7 @@ class ReadQueue:
             self._new,
             self._stale,
             *self._sealed.values(),
-            *(q for _, q in self._allowed),
+            *(q for _, _, q in self._allowed),
         ):
             before = len(waiting)
             waiting[:] = [query for query in waiting if query[0] != connection]
@@ -443,7 +469,7 @@ class ReadQueue:
     def close(self) -> list[tuple[int, int]]:
         """Drop all queries and return the (connection, request id) of each."""
         waiting = [*self._new, *self._stale]
-        for sealed in (*self._sealed.values(), *(queries for _, queries in self._allowed)):
+        for sealed in (*self._sealed.values(), *(queries for _, _, queries in self._allowed)):
             waiting += sealed
         requests = [(connection, request) for connection, request, _, _ in waiting]
         self.retry_blocked()
@@ -457,6 +483,13 @@ class ReadQueue:
         self._open.clear()
         self.waiting = 0
         return requests
+
+
+def _may_scan(txn: Txn) -> bool:
+    return any(compare.range_end for compare in txn.compares) or any(
+        operation.range.range_end or operation.HasField("txn")
+        for operation in txn.success[:] + txn.failure[:]
+    )
 
 
 class ReadResponses:

@@ -46,6 +46,8 @@ from kvorum_server.types import (
     HeartbeatResponse,
     NodeId,
     PreVoteRequest,
+    ReadIndexRequest,
+    ReadIndexResponse,
     ReplicaId,
     ReplicaRemoved,
     SnapshotChunk,
@@ -146,7 +148,7 @@ class Replica(ReplicaBase):
         if self.is_leader and not self.requests.stopping:
             for command in self.machine.maintenance(self.log_time):
                 self.requests.submit_own(command)
-        self.requests.tick()
+        self.requests.tick(outbox)
         self.requests.reads.retry_blocked()
         self.state_check.tick(peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
@@ -171,6 +173,8 @@ class Replica(ReplicaBase):
         match message:
             case AppendRequest() | AppendResponse() | HeartbeatRequest() | HeartbeatResponse():
                 self.consensus.step(source, message)  # the most common messages
+            case ReadIndexRequest() | ReadIndexResponse():
+                self.consensus.step(source, message)
             case SnapshotChunk():
                 self.transfers.receive(peer, source, message, outbox)
             case SnapshotResponse():

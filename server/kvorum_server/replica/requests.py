@@ -16,7 +16,6 @@ from itertools import islice
 
 from kvorum_proto.command_pb2 import (
     INVALID_REQUEST,
-    NOT_LEADER,
     TOO_STALE,
     UNAVAILABLE,
     UNCERTAIN,
@@ -50,6 +49,9 @@ from kvorum_server.types import Entry, EntryKind
 REBUILDING = error_result(
     TOO_STALE, "this replica has lost its state and is waiting for a snapshot; try another node"
 )
+
+FOLLOWER_READS_LEVEL = 6
+"""The feature level from which every leader responds to a ``ReadIndexRequest``."""
 
 THIS_NODE = 0
 """The connection id of the node's own commands. Client connections start at 1."""
@@ -98,6 +100,7 @@ class Requests:
         """
         self._follow_ups_are_due = False
         self._log_was_full = False
+        self._new_reads_need_leader = False
         self._postponed: list[tuple[int, Admitted]] = []
         """Delayed ``finish`` commands, which tell this partition to commit or abort a
         cross-partition transaction. They wait to share a log entry with the next write, at most
@@ -170,6 +173,7 @@ class Requests:
     def submit_queries(
         self,
         queried: Queried,
+        level: int,
         authorizer: Authorizer | Error | None,
         outbox: Outbox,
     ) -> None:
@@ -178,6 +182,7 @@ class Requests:
         """
         replica = self._replica
         connection = queried.connection
+        serves_as_follower = level >= FOLLOWER_READS_LEVEL and not replica.is_leader
         for request, query in zip(queried.ids, queried.queries, strict=True):
             error = check_query_lengths(query, self._config)
             if error is None and authorizer is not None:
@@ -196,13 +201,15 @@ class Requests:
             if stale:
                 rejection = self._check_stale_read(query.staleness_ms_max)
             else:
-                rejection = self._check_request(self.reads.waiting + 1)
+                any_replica = serves_as_follower and _suits_follower(query)
+                rejection = self._check_request(self.reads.waiting + 1, any_replica=any_replica)
             if rejection is not None:
                 replica.reply(connection, [request], [rejection], outbox)
             elif stale or query.consistency == Query.OPTIMISTIC:
                 self.reads.add_stale(connection, request, query, outbox.arrived_at)
             elif query.consistency in (Query.LINEARIZABLE, Query.STALE):
                 self.reads.add(connection, request, query, outbox.arrived_at)
+                self._new_reads_need_leader |= not serves_as_follower
             else:
                 unknown = error_result(
                     INVALID_REQUEST, "unknown consistency; use LINEARIZABLE, STALE or OPTIMISTIC"
@@ -259,12 +266,14 @@ class Requests:
         """
         return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
 
-    def tick(self) -> None:
+    def tick(self, outbox: Outbox) -> None:
         """Handle a timer tick: schedule all postponed commands to be appended to the Raft log.
 
         Non-urgent steps of a two-phase commit are postponed for up to one tick, so that they can
         share a log entry with other commands.
         """
+        for connection, request in self.reads.take_overdue():
+            self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
 
@@ -286,10 +295,10 @@ class Requests:
         else:
             self._replica.reply(connection, ids, results, outbox)
 
-    def _check_request(self, waiting: int) -> bytes | None:
+    def _check_request(self, waiting: int, *, any_replica: bool = False) -> bytes | None:
         if self.stopping:
             return error_result(UNAVAILABLE, "the node is stopping; try another node")
-        if not self._replica.is_leader:
+        if not (any_replica or self._replica.is_leader):
             return _not_leader(self._replica)
         return self._reject_if_overloaded(waiting)
 
@@ -351,7 +360,8 @@ class Requests:
             self._propose_batch(level, batch, outbox)
         if self.reads.has_new:
             token = self.reads.seal()
-            if not self._replica.consensus.read(token):
+            any_replica, self._new_reads_need_leader = not self._new_reads_need_leader, False
+            if not self._replica.consensus.read(token, any_replica=any_replica):
                 self.reject_reads(token, outbox)
 
     def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
@@ -482,7 +492,7 @@ class Requests:
 
     def reject_reads(self, token: int, outbox: Outbox) -> None:
         """Reply with a not-leader error to the batch of linearizable queries with the id `token`,
-        because this replica could not confirm its leadership.
+        because this replica could not obtain a read index.
         """
         result = _not_leader(self._replica)
         for connection, request in self.reads.reject(token):
@@ -512,6 +522,15 @@ def _own_command(submission: Submission) -> Admitted:
 
 
 def _not_leader(replica: ReplicaBase) -> bytes:
-    address = replica.leader_address()
-    known = "this node does not lead the group" if address else "no leader of the group is known"
-    return error_result(NOT_LEADER, known, leader=address)
+    return replica.not_leader().SerializeToString()
+
+
+def _suits_follower(query: Query) -> bool:
+    """Return whether a follower may serve the linearizable `query`."""
+    # A query with `asked_at` was blocked by a lock, and needs the leader's lock queue.
+    return (
+        query.any_replica
+        and query.consistency == Query.LINEARIZABLE
+        and not query.asked_at
+        and query.WhichOneof("query") in ("get", "range", "txn")
+    )

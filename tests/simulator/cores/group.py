@@ -368,7 +368,7 @@ class Group:
     def read(self, machine: Machine, token: int) -> None:
         """Start a linearizable read."""
         assert machine.core is not None
-        if machine.core.read(token):
+        if machine.core.read(token, any_replica=True):
             self._read_floors[token] = len(self.committed)
 
     # --- Snapshots and states ---
