@@ -16,7 +16,7 @@ from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 from kvorum_proto import store_pb2 as api
 from kvorum_proto.peer_pb2 import PeerHello
-from kvorum_server.gateway.store import PAGES_PER_NODE
+from kvorum_server.gateway.limits import PAGES_PER_NODE
 from tests.kit.cluster import (
     UNREACHABLE,
     Cluster,

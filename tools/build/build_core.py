@@ -43,10 +43,12 @@ MODULES = (
     *("storage/segment", "storage/wal"),
     *("transport/http2/budgets", "transport/http2/call", "transport/http2/connection"),
     *("transport/http2/messages", "transport/http2/outbox", "transport/http2/router"),
-    *("gateway/direct_calls", "gateway/limits", "gateway/local_requests"),
+    *("transport/http2/stepper", "transport/http2/task_call"),
+    *("gateway/backend", "gateway/limits", "gateway/local_requests"),
     *("gateway/requests", "gateway/subscription", "gateway/watch_call"),
     *("auth/auditor", "auth/authorizer", "auth/permission_checks", "auth/permissions"),
-    *("etcd/direct_calls", "etcd/keyspace", "etcd/selection", "etcd/writes"),
+    *("etcd/context", "etcd/kv", "etcd/ranges", "etcd/lease", "etcd/spans"),
+    *("etcd/keyspace", "etcd/selection", "etcd/writes"),
 )
 
 MYPY_CONFIG = """\

@@ -338,8 +338,6 @@ def response_lost(call: Request, reason: str) -> KvorumError:
     )
 
 
-def too_large(request: str, size: int) -> LimitExceeded:
+def too_large(request: str, size: int, limit: int = REQUEST_BYTES_MAX) -> LimitExceeded:
     """Return the error for a request that exceeds the nodes' size limit."""
-    return LimitExceeded(
-        f"{request} has {size} bytes; the request size limit is {REQUEST_BYTES_MAX}"
-    )
+    return LimitExceeded(f"{request} has {size} bytes; the request size limit is {limit}")

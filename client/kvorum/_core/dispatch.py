@@ -79,6 +79,7 @@ class Dispatcher:
         self._balancer = Balancer(self.directory, balancing, jitter)
         self._jitter = jitter
         self.has_sessions = sessions
+        self.request_bytes_max = REQUEST_BYTES_MAX
         self._routes: dict[tuple[int, bool], Route] = {}
         self.pending = PendingCalls()
         self._retries = RetryQueue(jitter)
@@ -166,8 +167,8 @@ class Dispatcher:
             raise WrongCluster(self._wrong_cluster)
         self.pending.check_capacity()
         # A node closes the stream on an oversized frame, which would delay all other calls.
-        if (size := call.size()) > REQUEST_BYTES_MAX:
-            call.promise.set_exception(too_large(call.request, size))
+        if (size := call.size()) > self.request_bytes_max:
+            call.promise.set_exception(too_large(call.request, size, self.request_bytes_max))
             return
         self.pending.calls[call] = None
         call.route.enqueue(call)

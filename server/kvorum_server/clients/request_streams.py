@@ -177,6 +177,12 @@ class RequestStreams:
         self._subscribers[number] = deliver
         return number
 
+    def unsubscribe(self, number: int) -> None:
+        """Unregister a client of :meth:`subscribe`."""
+        del self._subscribers[number]
+        self._shares.forget(number)
+        self._streams.close(number)
+
     def forget(self, number: int) -> None:
         """Unregister a closed stream, and stop counting its requests as in flight. `number` is the
         stream's id.
@@ -205,7 +211,7 @@ class RequestStreams:
         stream = self._open.get(reply.connection)
         if stream is not None:
             stream.answer(reply)
-        elif reply.ids and (deliver := self._subscribers.get(reply.connection)) is not None:
+        elif (deliver := self._subscribers.get(reply.connection)) is not None:
             deliver(reply)
 
     def announce(self) -> None:

@@ -1,7 +1,7 @@
 """Collects the services of etcd's API, and connects them to the node's gRPC server."""
 
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import cache, partial
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
@@ -9,19 +9,18 @@ from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
 from kvorum import KvorumError
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_proto.cluster_pb2 import StatusResponse
+from kvorum_proto.command_pb2 import Error
 from kvorum_server.clients.logins import Logins
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.etcd.auth import AuthService
 from kvorum_server.etcd.cluster import ClusterService
 from kvorum_server.etcd.context import Context, EtcdMethod, Exchange
-from kvorum_server.etcd.direct_calls import Binding, RangeCall, WriteCall
 from kvorum_server.etcd.election import ElectionService
 from kvorum_server.etcd.errors import (
     INVALID_TOKEN,
     STOPPED,
     STREAM_NEEDS_LOGIN,
     USER_EMPTY,
-    EtcdError,
     Failure,
     failure_of,
     failure_of_rejection,
@@ -33,10 +32,9 @@ from kvorum_server.etcd.lock import LockService
 from kvorum_server.etcd.maintenance import MaintenanceService
 from kvorum_server.etcd.wait_queues import WaitQueues
 from kvorum_server.etcd.watch import WatchService
-from kvorum_server.gateway.direct_calls import Requester
-from kvorum_server.gateway.gateway import Gateway, LocalNode
+from kvorum_server.gateway.backend import Backend, LocalNode
+from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
-from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.http2.call import STREAMING, UNARY, Call, CallHandler
 from kvorum_server.transport.http2.router import Method, OpenCall
@@ -46,12 +44,6 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 PACKAGES = {"Lock": "v3lockpb", "Election": "v3electionpb"}
 DEFAULT_PACKAGE = "etcdserverpb"
 
-DIRECT_CALLS: Mapping[str, Callable[[Binding, Call], CallHandler]] = {
-    "etcdserverpb.KV/Range": RangeCall,
-    "etcdserverpb.KV/Put": partial(WriteCall, False),
-    "etcdserverpb.KV/Txn": partial(WriteCall, True),
-}
-
 
 def descriptor_of(name: str) -> MethodDescriptor:
     """Return the schema of the method `name`, such as ``etcdserverpb.KV/Range``."""
@@ -60,6 +52,7 @@ def descriptor_of(name: str) -> MethodDescriptor:
     return descriptor
 
 
+@cache
 def streaming_of(name: str) -> tuple[bool, bool]:
     """Return whether the request and the response of the method `name` are streams."""
     descriptor, service = descriptor_of(name), ServiceDescriptorProto()
@@ -88,6 +81,7 @@ class EtcdApi:
     ) -> None:
         self._node = node
         self._gateway = gateway
+        self.backend = gateway.backend
         self._tasks = tasks
         self._keyspace: Keyspace | None = None
         kv, lease = KvService(node.config, reclaims), LeaseService(node.config)
@@ -124,66 +118,71 @@ class EtcdApi:
             self._keyspace = Keyspace(self._node.manager, self._node.config.etcd_tag)
         return self._keyspace
 
-    async def serve(
-        self, name: str, exchange: Exchange, requester: Requester | None = None
-    ) -> Failure | None:
-        """Serve one call of the etcd API method `name`. The client must already be authorized to
-        call that method.
-
-        Return None if the call succeeded, and otherwise the error to send.
+    async def serve(self, name: str, exchange: Exchange, backend: Backend) -> Failure | None:
+        """Serve one authorized call of the method `name` in the current task. Return the error to
+        send, or None.
         """
-        method, requester = (
-            self.methods[name],
-            requester or self._gateway.requester(exchange.caller),
-        )
+        method = self.methods[name]
         try:
-            keyspace = self.keyspace()
-            with (
-                requester.clients.using(requester.identity) as client,
-                on_behalf_of(requester.origin),
-            ):
-                context = Context(exchange, requester, client, keyspace)
-                if not method.is_endless:
+            context = Context(exchange, backend, self.keyspace())
+            with backend.embedded():
+                if method.is_endless:
+                    serve = partial(method.serve, context)
+                    streams = self._gateway.streams
+                    await streams.run_endless(name, backend.remote, backend.identity, serve)
+                else:
                     await method.serve(context)
-                    return None
-                failure = await self._serve_endless(name, method, context)
-        except KvorumError as error:
-            failure = failure_of(error)
-        # etcd's Go client gives up its watches on any status but UNAVAILABLE, because etcd does
-        # not end a stream whose token has expired. The client logs in again when it resumes.
-        if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
-            return STREAM_NEEDS_LOGIN
-        return failure
-
-    async def _serve_endless(
-        self, name: str, method: EtcdMethod, context: Context
-    ) -> Failure | None:
-        """Run the handler of a gRPC call that may last indefinitely, such as a watch.
-
-        Return None if the handler finishes. If the node stops or the client's credentials become
-        invalid, cancel the handler and return the error for the client.
-        """
-        caller, identity = context.exchange.caller, context.requester.identity
-        try:
-            serve = partial(method.serve, context)
-            await self._gateway.streams.run_endless(name, caller, identity, serve)
         except Interrupted as ending:
-            return STOPPED if ending.error is None else failure_of_rejection(ending.error, caller)
+            return _interruption(name, backend, ending.error)
+        except KvorumError as error:
+            return _for_method(name, failure_of(error))
         return None
 
-    def _bind(self, name: str, caller: RemoteCaller) -> OpenCall:
-        requester = self._gateway.requester(caller)
+    async def _serve_in_task(self, name: str, backend: Backend, call: TaskCall) -> None:
+        if failure := await self.serve(name, call, backend):
+            call.call.finish(failure.status, failure.message)
 
-        async def run(call: TaskCall) -> None:
-            if failure := await self.serve(name, call, requester):
-                await call.abort(*failure)
-
-        def open_task(call: Call) -> CallHandler:
-            return TaskCall(call, caller, run, self._tasks)
-
-        if name not in DIRECT_CALLS:
-            return open_task
+    async def _serve_stepped(self, name: str, backend: Backend, call: TaskCall) -> None:
+        method = self.methods[name]
         try:
-            return partial(DIRECT_CALLS[name], Binding(requester, self.keyspace(), open_task))
-        except EtcdError:  # the task reports it
-            return open_task
+            context = Context(call, backend, self.keyspace())
+            if method.is_endless:
+                end = partial(_interrupt, name, backend, call)
+                streams = self._gateway.streams
+                with streams.hold(name, backend.remote, backend.identity, end, is_endless=True):
+                    await method.serve(context)
+            else:
+                await method.serve(context)
+        except KvorumError as error:
+            failure = _for_method(name, failure_of(error))
+            call.call.finish(failure.status, failure.message)
+
+    def _bind(self, name: str, caller: RemoteCaller) -> OpenCall:
+        is_stepped, tasks = self.methods[name].is_stepped, self._tasks
+        serve = self._serve_stepped if is_stepped else self._serve_in_task
+        run = partial(serve, name, self.backend(caller))
+
+        def open_call(call: Call) -> CallHandler:
+            return TaskCall(call, caller, run, tasks, is_stepped)
+
+        return open_call
+
+
+def _interrupt(name: str, backend: Backend, call: TaskCall, error: Error | None) -> None:
+    failure = _interruption(name, backend, error)
+    call.interrupt(failure.status, failure.message, ())
+
+
+def _interruption(name: str, backend: Backend, error: Error | None) -> Failure:
+    """Return the failure of a call that lost its authorization, or whose node is stopping."""
+    if error is None:
+        return STOPPED
+    return _for_method(name, failure_of_rejection(error, backend.remote))
+
+
+def _for_method(name: str, failure: Failure) -> Failure:
+    # etcd's Go client gives up its watches on any status but UNAVAILABLE, because etcd does
+    # not end a stream whose token has expired. The client logs in again when it resumes.
+    if failure in (INVALID_TOKEN, USER_EMPTY) and streaming_of(name)[0]:
+        return STREAM_NEEDS_LOGIN
+    return failure

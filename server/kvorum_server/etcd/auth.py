@@ -106,7 +106,7 @@ class AuthService:
     async def _authenticate(self, context: Context) -> None:
         """Serve etcd's ``Authenticate`` call: verify a user name and password, and send a token."""
         message = await context.exchange.read() or b""
-        check_size(message, context.requester)
+        check_size(message, context.backend)
         request = parse(etcd.AuthenticateRequest, message)
         is_enabled, caller = self._manager.access.is_enforced, context.exchange.caller
         with _login_errors(None if is_enabled else NOT_ENABLED):
@@ -332,7 +332,7 @@ class AuthService:
     def _authorize(self, context: Context, change: wire.Submission) -> None:
         """Reject and audit `change` if the caller may not manage users."""
         # The leader would deny the read of the accounts, whose audit record names no target.
-        identity = context.requester.identity
+        identity = context.backend.identity
         if identity is not None and (reason := self._guard.denial(identity, "users")):
             self._guard.audit_denial(context.exchange.caller, identity.name, change, reason)
             raise EtcdError(PERMISSION_DENIED)
@@ -392,7 +392,7 @@ def _find(candidates: Iterable[Named], name: str, not_found: Failure) -> Named:
 
 
 def _user_name(context: Context) -> str | None:
-    identity = context.requester.identity
+    identity = context.backend.identity
     return None if identity is None else identity.name
 
 

@@ -7,7 +7,7 @@ from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import NO_LEADER, EtcdError, etcd_failure, kvorum_failure
-from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.transport.call_guard import CallGuard
 from kvorum_server.transport.status import Status
 from kvorum_server.types import CATALOG_GROUP
@@ -43,7 +43,7 @@ class ClusterService:
     ) -> etcd.MemberListResponse:
         # etcd's clients find their endpoints with this call, so it must work for every user. A
         # linearizable read of the members requires the capability "status".
-        if request.linearizable and not self._guard.denial(context.requester.identity, "status"):
+        if request.linearizable and not self._guard.denial(context.backend.identity, "status"):
             members = await _current_members(context)
         elif (catalog := self._node.manager.directory.catalog) is not None:
             members = [member for member in catalog.members() if not member.leaving_since]

@@ -2,17 +2,15 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from kvorum._core.results import Decoder
-from kvorum._io.caller import Pending
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.etcd.errors import REQUEST_TOO_LARGE, EtcdError, kvorum_failure
 from kvorum_server.etcd.keyspace import Keyspace
-from kvorum_server.gateway.direct_calls import Requester
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.requests import cluster_timeout
 from kvorum_server.transport.remote_caller import RemoteCaller
@@ -20,7 +18,7 @@ from kvorum_server.transport.status import Status
 
 M = TypeVar("M", bound=Message)
 
-TIMEOUT_SECONDS_MAX: Final = 7.0
+TIMEOUT_SECONDS_MAX = 7.0
 """Like etcd, fail a request after this long, so that the client can try another node."""
 
 
@@ -44,6 +42,15 @@ class Exchange(Protocol):
         """Send a response message without waiting. Raise StreamBroken if the call has ended."""
         ...
 
+    def respond(self, message: bytes, /) -> None:
+        """Send the only response message of a unary call."""
+        ...
+
+    @property
+    def has_message(self) -> bool:
+        """Whether :meth:`read` is known to return a message without waiting."""
+        ...
+
     def can_send(self, size: int) -> bool:
         """Return whether a response message of `size` bytes can be queued for the client now
         without exceeding the limits on unsent data.
@@ -59,19 +66,26 @@ class Exchange(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
 class Context:
-    """The state of one call of etcd's API. ``client`` sends requests to the cluster with the
-    permissions of the user who made the call.
-    """
+    """One call of etcd's API. Unless `has_deadline`, its requests ignore the client's deadline."""
 
-    exchange: Exchange
-    requester: Requester
-    client: NodeClient
-    keyspace: Keyspace
+    def __init__(
+        self, exchange: Exchange, backend: Backend, keyspace: Keyspace, has_deadline: bool = True
+    ) -> None:
+        self.exchange = exchange
+        self.backend = backend
+        self.keyspace = keyspace
+        self._has_deadline = has_deadline
+
+    @property
+    def client(self) -> NodeClient:
+        """The user's client, for administration. Stepped methods must not use it."""
+        return self.backend.client()
 
     def timeout(self) -> float:
         """Return the seconds that one request to the cluster may take."""
+        if not self._has_deadline:
+            return TIMEOUT_SECONDS_MAX
         return min(cluster_timeout(self.exchange.time_remaining()), TIMEOUT_SECONDS_MAX)
 
     def header(self, revision: int = 0) -> etcd.ResponseHeader:
@@ -83,46 +97,43 @@ class Context:
         return header
 
     async def query(self, query: wire.Query, *, group: int | None = None) -> wire.Result:
-        """Send `query` and return the result, or raise KvorumError. `group` defaults to the
-        partition that stores etcd's keys.
-        """
-        caller, is_stale = self.client.caller, query.consistency == wire.Query.STALE
-        await caller.table("the call", self.timeout())
+        """Run `query` in `group`, by default the partition of etcd's keys."""
         group = self.keyspace.group if group is None else group
-        route = caller.dispatcher.route(group, any_replica=is_stale)
-        decoder = whole_result(query.WhichOneof("query"))
-        return await self._finish(caller.start_query(route, query, decoder, self.timeout()))
-
-    async def command(
-        self, command: wire.Submission, *, is_idempotent: bool = False
-    ) -> wire.Result:
-        """Apply the write `command` in the partition that stores etcd's keys, and return the result
-        or raise KvorumError. Retries are deduplicated unless `is_idempotent` is set.
-
-        An idempotent command needs no client session, and may be applied more than once.
-        """
-        caller, arm = self.client.caller, command.WhichOneof("command")
-        await caller.table("the call", self.timeout())
-        start = caller.start_idempotent if is_idempotent else caller.start_command
-        if arm == "lease_keep_alive":
-            start = caller.start_urgent
-        route = caller.dispatcher.route(self.keyspace.group)
-        batch = wire.CommandBatch(submissions=[command])
-        return await self._finish(start(route, batch, whole_result(arm), self.timeout()))
-
-    async def _finish(self, pending: Pending[wire.Result]) -> wire.Result:
-        result = await self.client.caller.finish(pending)
-        if pending[0].route.group == self.keyspace.group:
-            self.keyspace.observe(pending[0].route)
+        result = await self.backend.query(group, query, self.timeout())
+        self._observe_leader()
         return result
 
+    async def command(
+        self, batch: wire.CommandBatch, *, is_idempotent: bool = False
+    ) -> wire.Result:
+        """Apply the only command of `batch` in the partition of etcd's keys."""
+        result = await self.backend.command(
+            self.keyspace.group, batch, self.timeout(), is_idempotent
+        )
+        self._observe_leader()
+        return result
 
-def whole_result(arm: str | None) -> Decoder[wire.Result]:
-    """Return a decoder that returns the whole ``wire.Result`` message instead of one field. `arm`
-    names the ``oneof`` field that must be set in that message.
-    """
-    assert arm is not None, "the request is empty"
-    return Decoder(arm, lambda result: result)
+    def _observe_leader(self) -> None:
+        keyspace = self.keyspace
+        route = self.backend.leader_route(keyspace.group)
+        if route is not None:
+            keyspace.observe(route.term, route.revision)
+
+    def start_call(self, size_bytes: int, *, urgent: bool = False) -> Awaitable[None]:
+        """Count a request as in flight until :meth:`end_call`, or raise Busy."""
+        backend = self.backend
+        return backend.limits.start_call(backend.connection, size_bytes, self.timeout(), urgent)
+
+    def end_call(self) -> None:
+        """Undo :meth:`start_call`."""
+        self.backend.limits.end_call(self.backend.connection)
+
+
+def batch_of(**command: Any) -> wire.CommandBatch:
+    """Return a batch with one command, given as a field of ``Submission``."""
+    batch = wire.CommandBatch()
+    batch.submissions.add(**command)
+    return batch
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,11 +142,12 @@ class EtcdMethod:
     reads the requests and sends the responses.
 
     A call that ``is_endless`` may wait indefinitely. It ends when the node stops or the caller's
-    credentials become invalid.
+    credentials become invalid. A gRPC call that ``is_stepped`` runs in a ``Stepper``.
     """
 
     serve: Callable[[Context], Awaitable[None]]
     is_endless: bool = False
+    is_stepped: bool = False
 
 
 def parse(kind: type[M], message: bytes) -> M:
@@ -147,32 +159,34 @@ def parse(kind: type[M], message: bytes) -> M:
         raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason)) from None
 
 
-def check_size(message: bytes, requester: Requester) -> None:
+def check_size(message: bytes, backend: Backend) -> None:
     """Raise EtcdError if the serialized request `message` is larger than the server option
     ``value_bytes_max`` allows.
     """
     # The limit applies to the whole request, not to each value, because etcd does the same. Both
     # etcd's limit and `value_bytes_max` are 1.5 MiB by default.
-    if len(message) > requester.limits.value_bytes_max:
+    if len(message) > backend.config.value_bytes_max:
         raise EtcdError(REQUEST_TOO_LARGE)
 
 
-def unary(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
+def unary(
+    kind: type[M], handler: Callable[[Context, M], Awaitable[Any]], *, is_stepped: bool = False
+) -> EtcdMethod:
     """Wrap `handler` as an etcd API method with one request and one response. `kind` is the
     request's message type. Each call counts against the limit on calls in flight.
     """
 
     async def serve(context: Context) -> None:
-        requester, message = context.requester, await context.exchange.read() or b""
-        check_size(message, requester)
-        requester.limits.start_call(requester.connection, len(message))
+        message = await context.exchange.read() or b""
+        check_size(message, context.backend)
+        await context.start_call(len(message))
         try:
             response = await handler(context, parse(kind, message))
         finally:
-            requester.limits.end_call(requester.connection)
-        context.exchange.post(response.SerializeToString())
+            context.end_call()
+        context.exchange.respond(response.SerializeToString())
 
-    return EtcdMethod(serve)
+    return EtcdMethod(serve, is_stepped=is_stepped)
 
 
 def unimplemented(reason: str) -> EtcdMethod:

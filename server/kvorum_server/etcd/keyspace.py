@@ -7,7 +7,6 @@ the prefix ``{NAME}`` to every key, and kvorum stores all keys with that prefix 
 
 from typing import Final
 
-from kvorum._core.route import Route
 from kvorum._operations import FIRST_KEY, RESERVED, TO_THE_END, prefix_end
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
@@ -107,16 +106,6 @@ class Keyspace:
 
     # --- Headers ---
 
-    def observe(self, route: Route) -> None:
-        """Update the Raft term and the revision that etcd response headers report. Neither value
-        ever decreases.
-
-        `route` is this node's routing state for a partition. It records the latest term and
-        revision seen in that partition's responses.
-        """
-        self._term = max(self._term, route.term)
-        self._revision = max(self._revision, route.revision)
-
     @property
     def term(self) -> int:
         """The highest Raft term that this node has seen in the partition that stores etcd's
@@ -129,11 +118,19 @@ class Keyspace:
 
     @property
     def revision(self) -> int:
-        """The highest revision that this node has seen in the partition that stores etcd's keys."""
-        replica = self._manager.replicas.get(self.group)
-        if replica is not None:
-            self._revision = max(self._revision, replica.machine.status().revision)
+        """The highest revision that this node has applied or reported."""
+        self._revision = max(self._revision, self.local_revision)
         return self._revision
+
+    @property
+    def local_revision(self) -> int:
+        """The revision of this node's replica, or 0 if it has none."""
+        replica = self._manager.replicas.get(self.group)
+        return 0 if replica is None else replica.machine.status().revision
+
+    def observe(self, term: int, revision: int) -> None:
+        """Record a term and a revision from another node's response."""
+        self._term, self._revision = max(self._term, term), max(self._revision, revision)
 
     def fill_header(self, header: etcd.ResponseHeader, revision: int = 0) -> None:
         """Set the cluster id, member id, Raft term and revision in an etcd response `header`. If
@@ -142,4 +139,5 @@ class Keyspace:
         header.cluster_id = self.cluster_id
         header.member_id = self._manager.identity
         header.revision = revision or self.revision
+        self._revision = max(self._revision, revision)
         header.raft_term = self.term

@@ -1,14 +1,11 @@
-"""Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction.
-
-``direct_calls.py`` has a faster implementation of the most common gRPC calls.
-"""
+"""Implements etcd's ``KV`` service: range reads, puts, deletes, txns and compaction."""
 
 from kvorum import KvorumError, UnknownOutcome
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.clients.reclaim_service import ReclaimService
 from kvorum_server.config import Config
-from kvorum_server.etcd.context import Context, EtcdMethod, unary
+from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, unary
 from kvorum_server.etcd.errors import EtcdError, kvorum_failure
 from kvorum_server.etcd.ranges import RangeReader
 from kvorum_server.etcd.writes import (
@@ -34,19 +31,19 @@ class KvService:
         self._reader = RangeReader(config)
         self.range = self._reader.range
         self.methods: dict[str, EtcdMethod] = {
-            "Range": unary(etcd.RangeRequest, self.range),
-            "Put": unary(etcd.PutRequest, self.put),
-            "DeleteRange": unary(etcd.DeleteRangeRequest, self.delete_range),
-            "Txn": unary(etcd.TxnRequest, self.txn),
+            "Range": unary(etcd.RangeRequest, self.range, is_stepped=True),
+            "Put": unary(etcd.PutRequest, self.put, is_stepped=True),
+            "DeleteRange": unary(etcd.DeleteRangeRequest, self.delete_range, is_stepped=True),
+            "Txn": unary(etcd.TxnRequest, self.txn, is_stepped=True),
             "Compact": unary(etcd.CompactionRequest, self.compact),
         }
 
     async def put(self, context: Context, request: etcd.PutRequest) -> etcd.PutResponse:
         """Set a key."""
-        command = wire.Submission()
-        fill_put(command.put, request, context.keyspace)
-        result = (await context.command(command)).put
-        response = etcd.PutResponse(header=context.header(result.revision))
+        batch, response = wire.CommandBatch(), etcd.PutResponse()
+        fill_put(batch.submissions.add().put, request, context.keyspace)
+        result = (await context.command(batch)).put
+        context.keyspace.fill_header(response.header, result.revision)
         fill_put_response(response, result, context.keyspace)
         return response
 
@@ -59,9 +56,11 @@ class KvService:
         key, end = context.keyspace.stored_range(request.key, request.range_end)
         response, size_bytes = etcd.DeleteRangeResponse(), 0
         while key:
-            delete = wire.DeleteRange(key=key, range_end=end, previous=request.prev_kv)
+            batch = wire.CommandBatch()
+            delete = batch.submissions.add().delete_range
+            delete.key, delete.range_end, delete.previous = key, end, request.prev_kv
             try:
-                result = (await context.command(wire.Submission(delete_range=delete))).delete_range
+                result = (await context.command(batch)).delete_range
             except KvorumError as error:
                 if response.deleted:  # any other error would imply that nothing was deleted
                     raise UnknownOutcome(
@@ -82,16 +81,16 @@ class KvService:
 
     async def txn(self, context: Context, request: etcd.TxnRequest) -> etcd.TxnResponse:
         """Evaluate the compares and run one branch atomically."""
-        count_operations(request, context.requester.limits.config)
-        command, operations = wire.Submission(), operations_of(request)
-        fill_txn(command.txn, request, context.keyspace)
-        if context.requester.identity is not None:
+        count_operations(request, context.backend.config)
+        batch, operations = wire.CommandBatch(), operations_of(request)
+        fill_txn(batch.submissions.add().txn, request, context.keyspace)
+        if context.backend.identity is not None:
             await _authorize_past_reads(context, operations)
         is_read_only = all(operation.HasField("request_range") for operation in operations)
         if is_read_only:
-            result = await _run_read_only(context, command)
+            result = await _run_read_only(context, batch)
         else:
-            result = (await context.command(command)).txn
+            result = (await context.command(batch)).txn
         conversion = TxnConversion(request, result, context.keyspace)
         del result  # its truncated pages would stay in memory while the call waits
         try:
@@ -112,7 +111,7 @@ class KvService:
         """Discard the history before a revision. With ``physical``, wait until this node has
         deleted that history. As in etcd, only ``Defragment`` shrinks the files immediately.
         """
-        command = wire.Submission(compact=wire.Compact(revision=request.revision))
+        command = batch_of(compact=wire.Compact(revision=request.revision))
         result = (await context.command(command)).compact
         revisions = {context.keyspace.group: request.revision}
         if request.physical and (error := await self._reclaims.delete_history(revisions)):
@@ -120,21 +119,23 @@ class KvService:
         return etcd.CompactionResponse(header=context.header(result.revision))
 
 
-async def _run_read_only(context: Context, command: wire.Submission) -> wire.TxnResult:
-    """Run the read-only txn in `command`, and return its result once there is buffer space to send
+async def _run_read_only(context: Context, batch: wire.CommandBatch) -> wire.TxnResult:
+    """Run the read-only txn in `batch`, and return its result once there is buffer space to send
     it to the client.
 
     If the send buffer is full, discard the result to save memory, wait for space, and run the txn
     again.
     """
     while True:
-        result = (await context.command(command, is_idempotent=True)).txn
+        result = (
+            await context.backend.read_txn(context.keyspace.group, batch, context.timeout())
+        ).txn
         size_bytes = result.ByteSize()
         if context.exchange.can_send(size_bytes):
             return result
         del result
         await context.exchange.wait_for_capacity(size_bytes)
-        context.requester.check_credentials("etcdserverpb.KV/Txn")
+        context.backend.check_credentials("etcdserverpb.KV/Txn")
 
 
 async def _authorize_past_reads(context: Context, operations: list[etcd.RequestOp]) -> None:

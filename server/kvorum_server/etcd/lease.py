@@ -10,7 +10,7 @@ import math
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
-from kvorum_server.etcd.context import Context, EtcdMethod, check_size, parse, unary
+from kvorum_server.etcd.context import Context, EtcdMethod, batch_of, check_size, parse, unary
 from kvorum_server.etcd.errors import LEASE_TTL_TOO_LARGE, TIMED_OUT, EtcdError
 
 TTL_SECONDS_MIN = 2
@@ -26,9 +26,9 @@ class LeaseService:
     def __init__(self, config: Config) -> None:
         self._config = config
         self.methods: dict[str, EtcdMethod] = {
-            "LeaseGrant": unary(etcd.LeaseGrantRequest, self.grant),
-            "LeaseRevoke": unary(etcd.LeaseRevokeRequest, self.revoke),
-            "LeaseKeepAlive": EtcdMethod(self._keep_alive, is_endless=True),
+            "LeaseGrant": unary(etcd.LeaseGrantRequest, self.grant, is_stepped=True),
+            "LeaseRevoke": unary(etcd.LeaseRevokeRequest, self.revoke, is_stepped=True),
+            "LeaseKeepAlive": EtcdMethod(self._keep_alive, is_endless=True, is_stepped=True),
             "LeaseTimeToLive": unary(etcd.LeaseTimeToLiveRequest, self._time_to_live),
             "LeaseLeases": unary(etcd.LeaseLeasesRequest, self._leases),
         }
@@ -40,7 +40,7 @@ class LeaseService:
         ttl = max(request.TTL, TTL_SECONDS_MIN, math.ceil(self._config.lease_ttl_ms_min / 1000))
         if ttl * 1000 > self._config.lease_ttl_ms_max:
             raise EtcdError(LEASE_TTL_TOO_LARGE)
-        command = wire.Submission(lease_grant=wire.LeaseGrant(lease=request.ID, ttl_ms=ttl * 1000))
+        command = batch_of(lease_grant=wire.LeaseGrant(lease=request.ID, ttl_ms=ttl * 1000))
         result = (await context.command(command)).lease_grant
         return etcd.LeaseGrantResponse(header=context.header(), ID=result.lease, TTL=ttl)
 
@@ -48,7 +48,7 @@ class LeaseService:
         self, context: Context, request: etcd.LeaseRevokeRequest
     ) -> etcd.LeaseRevokeResponse:
         """Revoke a lease, and wait until all its keys have been deleted."""
-        command = wire.Submission(lease_revoke=wire.LeaseRevoke(lease=request.ID))
+        command = batch_of(lease_revoke=wire.LeaseRevoke(lease=request.ID))
         result = (await context.command(command)).lease_revoke
         if not result.ending:
             return etcd.LeaseRevokeResponse(header=context.header(result.revision))
@@ -65,23 +65,15 @@ class LeaseService:
 
         Requests that arrive together are written to the Raft log as one entry.
         """
-        requester, batch_max = context.requester, self._config.lease_keep_alives_max
-        requests: asyncio.Queue[int | Exception | None] = asyncio.Queue(batch_max)
-        with requester.limits.watches.hold(requester.connection, requester.identity):
-            reader = asyncio.create_task(_read_renewals(context, requests))
-            try:
-                while True:
-                    batch = [await requests.get()]
-                    batch += [
-                        requests.get_nowait() for _ in range(min(requests.qsize(), batch_max - 1))
-                    ]
-                    await _renew(context, [one for one in batch if isinstance(one, int)])
-                    if isinstance(batch[-1], Exception):
-                        raise batch[-1]
-                    if batch[-1] is None:
-                        return
-            finally:
-                reader.cancel()
+        exchange, backend = context.exchange, context.backend
+        leases: list[int] = []
+        with backend.count_watches():
+            while (message := await exchange.read()) is not None:
+                check_size(message, backend)
+                leases.append(parse(etcd.LeaseKeepAliveRequest, message).ID)
+                if not exchange.has_message or len(leases) == self._config.lease_keep_alives_max:
+                    await _renew(context, leases)
+                    leases = []
 
     async def _time_to_live(
         self, context: Context, request: etcd.LeaseTimeToLiveRequest
@@ -118,33 +110,14 @@ class LeaseService:
             after = result.leases[-1].lease
 
 
-async def _read_renewals(
-    context: Context, requests: "asyncio.Queue[int | Exception | None]"
-) -> None:
-    """Read the client's keep-alive requests, and put each lease id in the queue `requests`. When
-    the stream ends, put None in the queue. If reading fails, put the exception there instead.
-    """
-    try:
-        while (message := await context.exchange.read()) is not None:
-            check_size(message, context.requester)
-            await requests.put(parse(etcd.LeaseKeepAliveRequest, message).ID)
-    except Exception as error:  # noqa: BLE001 - re-raised by the task that serves the call
-        await requests.put(error)
-    else:
-        await requests.put(None)
-
-
 async def _renew(context: Context, leases: list[int]) -> None:
     """Renew `leases` and send one response for each. A TTL of 0 means that the lease has ended."""
-    if not leases:
-        return
-    requester = context.requester
-    requester.limits.start_call(requester.connection, 0, urgent=True)
+    await context.start_call(0, urgent=True)
     try:
-        command = wire.Submission(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
+        command = batch_of(lease_keep_alive=wire.LeaseKeepAlive(leases=leases))
         result = (await context.command(command, is_idempotent=True)).lease_keep_alive
     finally:
-        requester.limits.end_call(requester.connection)
+        context.end_call()
     header = context.header()
     for lease, ttl_ms in zip(leases, result.ttl_ms, strict=True):
         response = etcd.LeaseKeepAliveResponse(

@@ -15,7 +15,7 @@ from kvorum_server.etcd.context import Context, EtcdMethod, unary, unimplemented
 from kvorum_server.etcd.errors import NO_LEADER, TIMED_OUT, EtcdError, etcd_failure, kvorum_failure
 from kvorum_server.etcd.keyspace import ETCD_VERSION
 from kvorum_server.events import TransferRequested
-from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.transport.status import Status
 from kvorum_server.types import GroupId
 

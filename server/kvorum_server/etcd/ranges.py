@@ -2,18 +2,16 @@
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import closing
 
-from kvorum import Busy, Compacted, FutureRevision
+from kvorum import Busy, Compacted
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import etcd_pb2 as etcd
 from kvorum_server.config import Config
 from kvorum_server.etcd.context import Context
-from kvorum_server.etcd.errors import EtcdError, kvorum_failure
-from kvorum_server.etcd.selection import Selection
-from kvorum_server.etcd.spans import CountCache, Span
+from kvorum_server.etcd.errors import FUTURE_REVISION, EtcdError, kvorum_failure
+from kvorum_server.etcd.selection import Selection, has_filters
+from kvorum_server.etcd.spans import Span
 from kvorum_server.etcd.writes import MissingRead
-from kvorum_server.gateway.user_clients import key_of
 from kvorum_server.transport.status import Status
 
 MEDIUM_READS_MAX = 8
@@ -119,12 +117,19 @@ class Reservation:
         return self._context.exchange.can_send(MEDIUM_BYTES)
 
     async def _wait_for_capacity(self) -> None:
-        try:
-            async with asyncio.timeout(None if self._can_restart else self._context.timeout()):
-                await self._context.exchange.wait_for_capacity(MEDIUM_BYTES)
-        except TimeoutError:
-            raise Busy("the node has too many unsent responses; try again later") from None
-        self._context.requester.check_credentials("etcdserverpb.KV/Range")
+        exchange = self._context.exchange
+        if self._can_restart:
+            await exchange.wait_for_capacity(MEDIUM_BYTES)
+        elif not self._can_send():
+            # A stepped call cannot use asyncio.timeout.
+            waiting = asyncio.create_task(exchange.wait_for_capacity(MEDIUM_BYTES))
+            try:
+                await asyncio.wait([waiting], timeout=self._context.timeout())
+            finally:
+                is_late = waiting.cancel()
+            if is_late:
+                raise Busy("the node has too many unsent responses; try again later")
+        self._context.backend.check_credentials("etcdserverpb.KV/Range")
 
     async def _acquire_lock(self) -> None:
         await self._reader.large_read.acquire()
@@ -143,16 +148,26 @@ class RangeReader:
         self.response_bytes_max = config.replies_bytes_max // 2
         self.medium_reads = asyncio.Semaphore(MEDIUM_READS_MAX)
         self.large_read = asyncio.Lock()
-        self._counts = CountCache()
 
     async def range(self, context: Context, request: etcd.RangeRequest) -> etcd.RangeResponse:
         """Return the response to a ``Range`` call."""
         start, end = context.keyspace.stored_range(request.key, request.range_end)
+        if not (
+            end
+            or request.count_only
+            or request.sort_order
+            or request.sort_target
+            or has_filters(request)
+        ):
+            return await _read_key(context, request, start)
         span = Span(start, end, max(request.revision, 0))
-        with closing(Reservation(self, context, can_restart=True)) as reservation:
+        reservation = Reservation(self, context, can_restart=True)
+        try:
             while (response := await self._attempt(context, request, span, reservation)) is None:
                 await reservation.start()
-            return response
+        finally:
+            reservation.close()
+        return response
 
     async def _attempt(
         self, context: Context, request: etcd.RangeRequest, span: Span, reservation: Reservation
@@ -162,7 +177,9 @@ class RangeReader:
         """
         response = etcd.RangeResponse()
         selection = Selection(request, response, context.keyspace)
-        page = await _read_page(context, span, selection, is_stale=request.serializable)
+        query = _range_query(span, selection)
+        query.range.with_total = selection.stops_at_limit
+        page = (await _read(context, request, query)).range
         context.keyspace.fill_header(response.header, page.revision)
         selection.add(page)
         needs_pages = bool(page.next_key) and not selection.is_full
@@ -170,7 +187,10 @@ class RangeReader:
             needs_pages and reservation.must_wait
         ):
             return None
-        pinned = span._replace(revision=span.revision or page.revision)
+        if not page.next_key:
+            selection.finish()
+            return response
+        pinned = Span(span.start, span.end, span.revision or page.revision)
         try:
             await self._read_rest(context, pinned, page, selection, reservation)
         except _MustRestart:
@@ -189,7 +209,8 @@ class RangeReader:
         A transaction leaves two kinds of reads to this method: reads with a large result, and reads
         at a past revision.
         """
-        with closing(Reservation(self, context, can_restart=False)) as reservation:
+        reservation = Reservation(self, context, can_restart=False)
+        try:
             await reservation.start()
             for selection, spans in reads:
                 for span in reversed(spans) if selection.is_reverse else spans:
@@ -202,6 +223,8 @@ class RangeReader:
                     await reservation.grow(selection.size_bytes)
                 selection.finish()
                 reservation.finished_bytes += selection.size_bytes
+        finally:
+            reservation.close()
 
     async def _read_rest(
         self,
@@ -215,6 +238,7 @@ class RangeReader:
         `selection` builds. `page` is the first page, which was already read.
         """
         is_reverse, read = selection.is_reverse, page.count
+        total = page.total if page.HasField("total") else -1
         while page.next_key and not selection.is_full:
             await reservation.acquire()
             page = await _read_past_page(
@@ -223,49 +247,75 @@ class RangeReader:
             selection.add(page)
             read += page.count
             await reservation.grow(selection.size_bytes)
-        if not page.next_key:
-            return
-        user, rest = (
-            key_of(context.requester.identity),
-            span.after_key(page.items[-1].key, is_reverse),
-        )
-        known = self._counts.find(user, span, is_reverse)
-        if known is None:
-            unread = await _count(context, rest)
-        else:
-            gap_count = 0 if known.gap is None else await _count(context, known.gap)
-            unread = known.keys + known.sign * gap_count - read
-        self._counts.remember(user, rest, is_reverse, unread)
-        selection.add_unread(unread)
+        if page.next_key and total >= 0:
+            selection.add_unread(total - read)
+        elif page.next_key:
+            selection.add_unread(await _count(context, span.from_key(page.next_key, is_reverse)))
 
 
-async def _read_page(
-    context: Context, span: Span, selection: Selection | None, *, is_stale: bool
-) -> wire.RangeResult:
-    """Read the first page of the key range `span`, with the limit and order of `selection`. If
-    `selection` is None, only count the keys in the range.
+async def _read(context: Context, request: etcd.RangeRequest, query: wire.Query) -> wire.Result:
+    """Run the first `query` of `request`. A serializable result is never older than a revision that
+    this node has reported.
     """
-    query = wire.Query(consistency=wire.Query.STALE if is_stale else wire.Query.LINEARIZABLE)
-    query.range.key, query.range.range_end, query.range.revision = span
+    if request.serializable:
+        keyspace = context.keyspace
+        reported, local = keyspace.revision, keyspace.local_revision
+        if local == reported < request.revision:
+            raise EtcdError(FUTURE_REVISION)
+        # A linearizable read waits until the replica has caught up.
+        if local in (0, reported) and request.revision <= reported:
+            query.consistency = wire.Query.STALE
+            result = await context.query(query)
+            if (result.get.revision or result.range.revision) >= reported:
+                return result
+            query.consistency = wire.Query.LINEARIZABLE
+    return await context.query(query)
+
+
+async def _read_key(context: Context, request: etcd.RangeRequest, key: bytes) -> etcd.RangeResponse:
+    query, keyspace, exchange = wire.Query(), context.keyspace, context.exchange
+    query.get.key = key
+    if request.revision > 0:
+        query.get.revision = request.revision
+    while True:
+        found, response = (await _read(context, request, query)).get, etcd.RangeResponse()
+        keyspace.fill_header(response.header, found.revision)
+        if found.HasField("item"):
+            response.count, target = 1, response.kvs.add()
+            keyspace.fill_key_value(target, found.item)
+            if request.keys_only:
+                target.value = b""
+        size_bytes = response.ByteSize()
+        if exchange.can_send(size_bytes):
+            return response
+        # The result is discarded, because any number of calls may wait.
+        found, response, target = wire.GetResult(), etcd.RangeResponse(), etcd.KeyValue()
+        await exchange.wait_for_capacity(size_bytes)
+        context.backend.check_credentials("etcdserverpb.KV/Range")
+
+
+def _range_query(span: Span, selection: Selection | None) -> wire.Query:
+    """Return the query for the first page of `span`, or for its count if `selection` is None."""
+    query = wire.Query()
+    wanted = query.range
+    wanted.key, wanted.range_end = span.start, span.end
+    if span.revision:
+        wanted.revision = span.revision
     if selection is None:
-        query.range.count_only = True
+        wanted.count_only = True
     else:
-        selection.fill_query(query.range)
-    return (await context.query(query)).range
+        selection.fill_query(wanted)
+    return query
 
 
 async def _read_past_page(
     context: Context, span: Span, selection: Selection | None
 ) -> wire.RangeResult:
-    """Read the first page of the key range `span`, as it was at revision ``span.revision``.
-
-    Try a stale read first, and use a linearizable read if the replica has not reached that
-    revision.
-    """
-    try:
-        return await _read_page(context, span, selection, is_stale=True)
-    except FutureRevision:
-        return await _read_page(context, span, selection, is_stale=False)
+    """Read the first page of `span` at its revision, from the local replica if it has that."""
+    query = _range_query(span, selection)
+    if not 0 < context.keyspace.local_revision < span.revision:
+        query.consistency = wire.Query.STALE
+    return (await context.query(query)).range
 
 
 async def _count(context: Context, span: Span) -> int:

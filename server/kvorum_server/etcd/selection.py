@@ -71,11 +71,13 @@ class Selection:
         query.count_only = self._request.count_only
         query.keys_only = self._request.keys_only and self._sort_field != "value"
         query.reverse = self.is_reverse
-        if self._stops_at_limit:
+        query.etcd_layout = not (self._keyspace.prefix or self._sort_field or self._has_filters)
+        if self.stops_at_limit:
             query.limit = min(self._limit - len(self._response.kvs), PAGE_LIMIT_MAX)
 
     @property
-    def _stops_at_limit(self) -> bool:
+    def stops_at_limit(self) -> bool:
+        """Whether the keys beyond the request's limit need not be read."""
         return self._limit > 0 and not (self._sort_field or self._has_filters)
 
     @property
@@ -83,7 +85,7 @@ class Selection:
         """Whether the response has reached the request's limit, so that the remaining keys of the
         range only need to be counted.
         """
-        return self._stops_at_limit and len(self._response.kvs) == self._limit
+        return self.stops_at_limit and len(self._response.kvs) == self._limit
 
     def add_unread(self, count: int) -> None:
         """Add `count` to the response's key count, for keys that were not read because the
@@ -98,6 +100,11 @@ class Selection:
         """
         response = self._response
         response.count += page.count
+        if page.HasField("etcd_items"):
+            encoded = page.etcd_items.SerializeToString()
+            response.MergeFromString(encoded)
+            self.size_bytes += len(encoded) + page.count * ITEM_OVERHEAD_BYTES * bool(encoded)
+            return
         items: Sequence[wire.Item] = page.items
         if self._has_filters:
             items = [item for item in items if self._matches(item)]

@@ -7,7 +7,7 @@ create revision under ``NAME/`` is the owner. Every other candidate waits for it
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -18,7 +18,6 @@ from kvorum_proto.command_pb2 import UNAUTHENTICATED, Error
 from kvorum_proto.kv_pb2 import WatchCreate, WatchEvent
 from kvorum_server.auth.tokens import RESCUE
 from kvorum_server.etcd.context import (
-    TIMEOUT_SECONDS_MAX,
     Context,
     EtcdMethod,
     M,
@@ -28,12 +27,11 @@ from kvorum_server.etcd.context import (
 from kvorum_server.etcd.errors import PERMISSION_DENIED, EtcdError, Failure
 from kvorum_server.etcd.kv import KvService
 from kvorum_server.etcd.lease import LeaseService
-from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.open_streams import CREDENTIALS_CHECK_SECONDS
 from kvorum_server.gateway.subscription import (
     EventBatch,
     EventEncoder,
-    Subscription,
     has_current_replica,
 )
 
@@ -43,30 +41,19 @@ lease. That lease is never renewed.
 """
 
 
-class _WaitingContext(Context):
-    """The request context of an etcd call that waits for a lock or an election.
-
-    Requests that the node sends to the cluster for this call use a fixed timeout instead of the
-    client's deadline. The node can therefore still remove the client from the wait queue after that
-    deadline.
-    """
-
-    def timeout(self) -> float:
-        return TIMEOUT_SECONDS_MAX
-
-
 def waiting(kind: type[M], handler: Callable[[Context, M], Awaitable[Any]]) -> EtcdMethod:
     """Wrap `handler` as a unary API method that may block indefinitely, such as ``Lock``. `kind` is
     the protobuf message class of the request.
     """
 
     async def serve(context: Context) -> None:
-        exchange, requester = context.exchange, context.requester
+        exchange, backend = context.exchange, context.backend
         message = await exchange.read() or b""
-        check_size(message, requester)
-        context = _WaitingContext(exchange, requester, context.client, context.keyspace)
+        check_size(message, backend)
+        # The call must be able to leave the queue after the client's deadline.
+        context = Context(exchange, backend, context.keyspace, has_deadline=False)
         # The call waits by watching keys, so it counts against the limit on watches.
-        with requester.limits.watches.hold(requester.connection, requester.identity):
+        with backend.count_watches():
             response = await handler(context, parse(kind, message))
         exchange.post(response.SerializeToString())
 
@@ -182,14 +169,14 @@ class WaitQueues:
     def _has_access(self, context: Context, key: bytes) -> bool:
         """Return whether the call's user may still write `key`, according to this node."""
         access = self._node.manager.access
-        permissions = access.permissions(context.requester.identity, allow_stale=True)
+        permissions = access.permissions(context.backend.identity, allow_stale=True)
         if isinstance(permissions, Error):
             return permissions.code != UNAUTHENTICATED
         return not access.is_enforced or permissions.may_write(context.keyspace.stored_key(key))
 
     def _check_access(self, context: Context, key: bytes) -> None:
         if not self._has_access(context, key):
-            context.requester.check_credentials("v3lockpb.Lock/Lock")
+            context.backend.check_credentials("v3lockpb.Lock/Lock")
             raise EtcdError(PERMISSION_DENIED)
 
     async def _undo_join(self, context: Context, joining: "asyncio.Task[Candidate]") -> None:
@@ -200,12 +187,12 @@ class WaitQueues:
                     await self._leave(context, joined)
                     return
             # The user can no longer delete the key, which would block the queue for a whole TTL.
-            with context.requester.clients.using(RESCUE) as client:
-                await self._leave(replace(context, client=client), joined)
+            backend = context.backend.as_user(RESCUE)
+            rescue = Context(context.exchange, backend, context.keyspace, has_deadline=False)
+            await self._leave(rescue, joined)
 
     async def _join(self, context: Context, name: bytes, lease: int, value: bytes) -> Candidate:
-        requester = context.requester
-        requester.limits.start_call(requester.connection, len(name) + len(value))
+        await context.start_call(len(name) + len(value))
         try:
             if not lease:
                 grant = etcd.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
@@ -215,7 +202,7 @@ class WaitQueues:
             request.success.add(request_range=candidates_of(name))
             response = await self._kv.txn(context, request)
         finally:
-            requester.limits.end_call(requester.connection)
+            context.end_call()
         queue = response.responses[1].response_range.kvs
         candidate = _find(queue, key, lease, response.header.revision)
         assert candidate is not None, "the txn has written the key"
@@ -251,20 +238,13 @@ class WaitQueues:
         watch events after the revision `after`. Return an empty list if those events have been
         compacted. `check` runs periodically and after the change, and may raise to end the wait.
         """
-        keyspace, requester, subscriber = context.keyspace, context.requester, _NextEvents()
+        keyspace, backend, subscriber = context.keyspace, context.backend, _NextEvents()
         key, end = keyspace.stored_range(key, end)
-        subscription = Subscription(
-            subscriber,
-            WatchCreate(key=key, range_end=end, without_puts=without_puts, origin=requester.origin),
-            {keyspace.group: after + 1},
-            encoder=self._encoder,
-            watches=self._node.watches,
-            remote=context.exchange.caller,
-            identity=requester.identity,
-            caller=context.client.caller,
-        )
+        wanted = WatchCreate(key=key, range_end=end, without_puts=without_puts)
+        starts = {keyspace.group: after + 1}
+        subscription = backend.subscribe(wanted, starts, self._encoder, subscriber)
         check_seconds = self._node.config.watch_progress_interval_ms / 2000
-        if requester.identity is not None:
+        if backend.identity is not None:
             check_seconds = min(check_seconds, CREDENTIALS_CHECK_SECONDS)
         subscription.attach()
         try:

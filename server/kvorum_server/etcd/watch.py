@@ -25,7 +25,7 @@ from kvorum_server.etcd.errors import (
 from kvorum_server.etcd.keyspace import RESERVED_KEY, Keyspace
 from kvorum_server.etcd.watch_progress import NO_WATCH, ProgressRequests
 from kvorum_server.etcd.watcher import Buffers, Watcher, encode_events
-from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.backend import LocalNode
 from kvorum_server.gateway.subscription import (
     EventEncoder,
     Subscriber,
@@ -80,7 +80,8 @@ class WatchService:
 
     async def _watch(self, context: Context) -> None:
         try:
-            await WatchStream(self, context).run()
+            with context.backend.count_watches():
+                await WatchStream(self, context).run()
         except KvorumError as error:
             failure = failure_of(error)
             if failure.status != Status.UNAVAILABLE or failure == STOPPED:
@@ -101,10 +102,8 @@ class WatchStream:
         self._context = context
         self._config = service.node.config
         self._watchers: dict[int, Watcher] = {}
-        self._slots: dict[Watcher, contextlib.ExitStack] = {}
-        """Maps each watch to an ``ExitStack``. The watch counts against the limits on the number of
-        watches until that stack is closed.
-        """
+        self._slots: list[contextlib.ExitStack] = []
+        """One place in the limits on watches for each watch but the first."""
         self._next_id = 0
         self._requests: asyncio.Queue[Request] = asyncio.Queue(REQUESTS_MAX)
         self._progress = ProgressRequests(self._watchers, self, context.keyspace)
@@ -212,10 +211,9 @@ class WatchStream:
         """Return a revision that includes every acknowledged write to a key range. Raise
         PermissionDenied if the caller may not read that range.
         """
-        requester = self._context.requester
         while True:
             try:
-                requester.limits.start_call(requester.connection, len(key) + len(range_end))
+                await self._context.start_call(len(key) + len(range_end))
                 break
             except Busy:
                 # Clients do not retry a rejected watch, and may reload all their keys instead.
@@ -224,7 +222,7 @@ class WatchStream:
             first = wire.Range(key=key, range_end=range_end, limit=1, keys_only=True)
             return (await self._context.query(wire.Query(range=first))).range.revision
         finally:
-            requester.limits.end_call(requester.connection)
+            self._context.end_call()
 
     def _range_of(self, request: etcd.WatchCreateRequest) -> tuple[bytes, bytes]:
         """Return the stored key range of a new watch. Raise EtcdError if `request` is invalid."""
@@ -257,8 +255,9 @@ class WatchStream:
         """Start a watch. `revision` is the store's current revision."""
         if request.watch_id and request.watch_id in self._watchers:
             raise EtcdError(DUPLICATE_ID)
-        requester, slot = self._context.requester, contextlib.ExitStack()
-        slot.enter_context(requester.limits.watches.hold(requester.connection, requester.identity))
+        slot = contextlib.ExitStack()
+        if self._watchers:  # the stream itself counts as its first watch
+            slot.enter_context(self._context.backend.count_watches())
         watcher = Watcher(
             request.watch_id or self._unused_id(),
             request,
@@ -268,7 +267,9 @@ class WatchStream:
             encoder=self._service.encoder(self._context.keyspace),
             buffers=self._service.buffers,
         )
-        self._watchers[watcher.id], self._slots[watcher] = watcher, slot
+        if self._watchers:
+            self._slots.append(slot)
+        self._watchers[watcher.id] = watcher
         self.send(watcher.id, revision, etcd.WatchResponse(created=True).SerializeToString())
         watcher.resume()
 
@@ -293,24 +294,16 @@ class WatchStream:
             without_puts=etcd.WatchCreateRequest.NOPUT in request.filters,
             without_deletes=etcd.WatchCreateRequest.NODELETE in request.filters,
             includes_compacted=True,
-            origin=context.requester.origin,
         )
-        return Subscription(
-            subscriber,
-            wanted,
-            {context.keyspace.group: start_revision},
-            encoder=self._service.encoder(context.keyspace),
-            watches=self._service.node.watches,
-            remote=context.exchange.caller,
-            identity=context.requester.identity,
-            caller=context.client.caller,
-            on_progress=on_progress,
-        )
+        starts = {context.keyspace.group: start_revision}
+        encoder = self._service.encoder(context.keyspace)
+        return context.backend.subscribe(wanted, starts, encoder, subscriber, on_progress)
 
     def _remove(self, watcher: Watcher) -> None:
         watcher.stop()
         del self._watchers[watcher.id]
-        self._slots.pop(watcher).close()
+        if self._slots:
+            self._slots.pop().close()
         self._paused.pop(watcher, None)
         self._progress.reported(watcher)
 
@@ -370,7 +363,7 @@ class WatchStream:
             self._cancel(watcher, error)
 
     def _cancel(self, watcher: Watcher, error: KvorumError) -> None:
-        if watcher not in self._slots:
+        if self._watchers.get(watcher.id) is not watcher:
             return
         if isinstance(error, Compacted):
             self._send_canceled(watcher.id, compact_revision=error.oldest_revision)

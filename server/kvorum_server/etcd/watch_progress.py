@@ -3,7 +3,7 @@
 The response contains one revision. After a reconnect, the client resumes *all* watches of the
 stream after that revision. Every watch must therefore have sent all its events up to that revision,
 or the client would miss events. No watch may have sent a later event, or the client would receive
-that event twice.
+that event twice. Nor may a watch start later, or it would receive events from before its start.
 """
 
 import asyncio
@@ -95,7 +95,8 @@ class ProgressRequests:
             [watcher.complete_revision(store_revision) for watcher in watchers],
             default=store_revision,
         )
-        needed = max([self._revision_min, *[watcher.sent_revision for watcher in watchers]])
+        reached = [max(one.sent_revision, one.start_revision - 1) for one in watchers]
+        needed = max([self._revision_min, *reached])
         if revision < needed or not self._responder.can_send(0):
             self._retry = asyncio.get_running_loop().call_later(self._retry_seconds, self._poll)
             self._retry_seconds = min(2 * self._retry_seconds, RETRY_SECONDS_MAX)

@@ -126,7 +126,7 @@ class Watcher:
         self._buffers = buffers
         self.subscription = subscribe(self, self._advanced)
         self._position = self.subscription.positions[0]
-        self._start_revision = self._position.revision
+        self.start_revision = self._position.revision
         self._batches: list[EventBatch] = []
         self._size = 0
         """The total size, in bytes, of the encoded events that this watch has not sent yet."""
@@ -167,7 +167,7 @@ class Watcher:
         if self._batches:
             return _revision_of(self._batches[0].events[0]) - 1
         revision = self._position.revision
-        return 0 if store_revision + 1 < revision == self._start_revision else revision - 1
+        return 0 if store_revision + 1 < revision == self.start_revision else revision - 1
 
     def tick(self) -> None:
         """Handle a tick of the periodic timer. Schedule a progress notification if the client has

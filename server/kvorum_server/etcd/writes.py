@@ -20,13 +20,6 @@ from kvorum_server.etcd.spans import Span, overlay
 from kvorum_server.kv.admission import TXN_TOTAL_FACTOR
 from kvorum_server.transport.status import Status
 
-TXN_OPERATIONS_MAX: Final = 128
-"""The maximum length of each list in a txn: compares, success operations and failure operations.
-
-This is etcd's default limit. As in etcd, nested txns share it: if the longest list of a txn has 100
-items, the limit for a txn nested in it is 28.
-"""
-
 RELATIONS: Final[dict[int, "wire.Compare.Relation"]] = {
     etcd.Compare.EQUAL: wire.Compare.EQUAL,
     etcd.Compare.GREATER: wire.Compare.GREATER,
@@ -60,23 +53,25 @@ def count_operations(
     request: etcd.TxnRequest,
     config: Config,
     count: int = 0,
-    budget: int = TXN_OPERATIONS_MAX,
+    used: int = 0,
     depth: int = 1,
 ) -> int:
     """Return `count` plus the compares and operations in `request` and its nested txns. Raise
-    EtcdError as soon as they exceed a limit.
+    EtcdError as soon as they exceed a limit. As in etcd, the longest list of each enclosing txn is
+    `used` of the limit for a list.
     """
     if depth > TXN_DEPTH_MAX:
         # The leader could not parse a much deeper command, nor the others in the same frame.
         reason = f"txns are nested more than {TXN_DEPTH_MAX} levels deep; use fewer levels"
         raise EtcdError(kvorum_failure(Status.INVALID_ARGUMENT, reason))
     lengths = len(request.compare), len(request.success), len(request.failure)
-    budget, count = budget - max(lengths), count + sum(lengths)
-    if budget < 0 or count > TXN_TOTAL_FACTOR * config.transaction_operations_max:
+    used, count = used + max(lengths), count + sum(lengths)
+    limit = config.transaction_operations_max
+    if used > limit or count > TXN_TOTAL_FACTOR * limit:
         raise EtcdError(TOO_MANY_OPERATIONS)
     for operation in request.success[:] + request.failure[:]:
         if operation.HasField("request_txn"):
-            count = count_operations(operation.request_txn, config, count, budget, depth + 1)
+            count = count_operations(operation.request_txn, config, count, used, depth + 1)
     return count
 
 
@@ -135,6 +130,7 @@ def _fill_range(query: wire.Range, request: etcd.RangeRequest, keyspace: Keyspac
     # A single key that does not fit into the result would reject the txn. A range is truncated.
     query.key, query.range_end = key, end or key + b"\x00"
     selection.fill_query(query)
+    query.etcd_layout = False  # a txn ignores it, and older nodes do not know it
 
 
 def operations_of(request: etcd.TxnRequest) -> list[etcd.RequestOp]:

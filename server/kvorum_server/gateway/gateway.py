@@ -11,7 +11,7 @@ over one stream per user account.
 import contextlib
 import dataclasses
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from functools import partial
 from typing import Protocol
 
@@ -21,24 +21,24 @@ from kvorum_proto.command_pb2 import Error, ErrorCode
 from kvorum_proto.net.certificate_names import Names
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.clients.client_streams import ClientStreams
-from kvorum_server.clients.request_streams import RequestStreams
-from kvorum_server.clients.watch_streams import WatchStreams
-from kvorum_server.config import Config
-from kvorum_server.events import Event
-from kvorum_server.gateway.direct_calls import GetCall, Requester, WriteCall
-from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.backend import Backend, LocalNode, Shared
 from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.open_streams import OpenStreams
 from kvorum_server.gateway.origin import ORIGIN_LEVEL, format_origin, on_behalf_of
-from kvorum_server.gateway.requests import WRITE_METHODS
+from kvorum_server.gateway.requests import REQUEST_MARGIN_BYTES, WRITE_METHODS
 from kvorum_server.gateway.statuses import grpc_failure_of
-from kvorum_server.gateway.store import LEASE_METHODS, Serve, Streams, serve_lease_call
+from kvorum_server.gateway.store import (
+    LEASE_METHODS,
+    Serve,
+    Streams,
+    serve_get,
+    serve_lease_call,
+    serve_write,
+)
 from kvorum_server.gateway.user_clients import UserClients
 from kvorum_server.initial_cluster import is_wildcard, split_address
-from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.call_guard import CallGuard, status_of
 from kvorum_server.transport.http2.call import Call, CallHandler
 from kvorum_server.transport.http2.router import Method, OpenCall
@@ -49,22 +49,6 @@ from kvorum_server.transport.status import ERROR_KEY
 SERVICE = "/kvorum.v1.Store/"
 SESSION = "KV/Session"
 WATCH = "KV/Watch"
-
-
-class LocalNode(Protocol):
-    """The interface through which the gRPC key-value API (``kvorum.v1.Store``) uses the node in
-    this process. ``NodeCore`` implements it.
-    """
-
-    config: Config
-    manager: ReplicaManager
-    clients: ClientStreams
-    sessions: RequestStreams
-    watches: WatchStreams
-
-    def post(self, event: Event, /) -> None:
-        """Queue `event` for the node to process in its next batch of events."""
-        ...
 
 
 class DialNode(Protocol):
@@ -103,39 +87,23 @@ class Gateway:
         """This node's own address and TLS identity. They identify the sender of the in-process
         requests that this node makes to itself.
         """
-        self._local = LocalRequests(node.manager, node.clients, node.sessions, self._own_caller)
-        self._limits = Limits(node.config)
+        self._shared = Shared(node, guard, self._clients)
         self.streams = OpenStreams(guard)
         node.watches.revalidate_subscribers = self.streams.check_credentials
-        streams = Streams(node.watches, node.manager, node.config)
-        handlers: dict[str, Callable[..., CallHandler]] = {
-            "Get": GetCall,
-            **{name: partial(WriteCall, method) for name, method in WRITE_METHODS.items()},
+        streams = Streams(node.manager, node.config)
+        stepped: dict[str, Serve] = {
+            "Get": serve_get,
+            **{name: partial(serve_write, method) for name, method in WRITE_METHODS.items()},
         }
-        served: dict[str, Serve] = {
+        in_task: dict[str, Serve] = {
             "Scan": partial(self._serve_stream, "Scan", streams.scan),
             "Watch": partial(self._serve_stream, "Watch", streams.watch),
             **{name: partial(serve_lease_call, name) for name in LEASE_METHODS},
         }
         self.methods = {
-            **{SERVICE + name: Method(partial(self._bind, one)) for name, one in handlers.items()},
-            **{
-                SERVICE + name: Method(partial(self._bind_task, one))
-                for name, one in served.items()
-            },
+            SERVICE + name: Method(partial(self._bind, serve, name in stepped))
+            for name, serve in (stepped | in_task).items()
         }
-
-    @contextlib.asynccontextmanager
-    async def client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
-        """Yield an ``AsyncClient`` that sends requests with the permissions of the remote user
-        `caller`. All calls of that user share the client.
-
-        If the node is stopping, entering the ``async with`` block may raise ClientClosed. So may
-        requests made inside the block.
-        """
-        identity = self._guard.identity(caller)
-        with self._clients.using(identity) as client, on_behalf_of(self._origin(caller)):
-            yield client
 
     @contextlib.asynccontextmanager
     async def watching_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
@@ -143,9 +111,9 @@ class Gateway:
         `caller`, with that user's permissions. The client is closed when the ``async with`` block
         ends.
 
-        For all requests other than watches, use :meth:`client`.
+        For all requests other than watches, use ``Backend.embedded``.
         """
-        # The shared client of `client()` is not used here. Its watches are the fallback for an
+        # The user's shared client is not used here. Its watches are the fallback for an
         # unusable local replica, so it never opens a watch stream to this node.
         client = self._create_client(self._guard.identity(caller), local_methods=(SESSION, WATCH))
         try:
@@ -161,7 +129,6 @@ class Gateway:
     async def close(self) -> None:
         """End all ``kvorum.v1.Store`` calls, and close the internal clients that served them."""
         self.streams.close()
-        self._local.close()
         await self._clients.close()
 
     # --- Clients ---
@@ -182,7 +149,14 @@ class Gateway:
                     )
             return await self._dial_node(address, method, token=token)
 
-        client = NodeClient(self._address, dial, identity, self._randomness)
+        open_local = partial(
+            LocalRequests, self._node.manager, self._node.sessions, self._own_caller
+        )
+        client = NodeClient(self._address, dial, identity, self._randomness, open_local)
+        # The leader applies the exact limit, so that the result is the same at every node.
+        client.caller.dispatcher.request_bytes_max = (
+            self._node.config.request_bytes_max + 2 * REQUEST_MARGIN_BYTES
+        )
         return client
 
     def _open_local_stream(self, method: str, token: str) -> LocalStream:
@@ -193,59 +167,27 @@ class Gateway:
         return LocalStream(streams.open(caller))
 
     def _origin(self, caller: RemoteCaller) -> str:
-        return format_origin(caller) if self._level() >= ORIGIN_LEVEL else ""
-
-    def _level(self) -> int:
-        return self._node.manager.directory.level
+        return format_origin(caller) if self._node.manager.directory.level >= ORIGIN_LEVEL else ""
 
     # --- Calls ---
 
-    def requester(self, caller: RemoteCaller) -> Requester:
-        """Return the context for serving an authorized client's calls. The context holds the user's
-        identity and the node's shared resources, such as its request limits.
-        """
+    def backend(self, caller: RemoteCaller) -> Backend:
+        """Return the backend for the calls of an authorized client."""
         # A command's origin is stored in the log, so it is omitted where nothing can use it.
         may_be_audited = self._own_caller.is_encrypted or bool(self._node.config.audit_log)
-        return Requester(
-            caller.address,
-            self._guard.identity(caller),
-            self._origin(caller) if may_be_audited else "",
-            clients=self._clients,
-            local=self._local,
-            limits=self._limits,
-            tasks=self._tasks,
-            level=self._level,
-            recheck=lambda method: self._guard.authorize(method, caller, True),
-        )
+        origin = self._origin(caller) if may_be_audited else ""
+        return Backend(self._shared, caller, self._guard.identity(caller), origin)
 
-    def _bind(self, handler: Callable[..., CallHandler], caller: RemoteCaller) -> OpenCall:
-        return partial(handler, self.requester(caller))
-
-    def _bind_task(self, serve: Serve, caller: RemoteCaller) -> OpenCall:
-        run = partial(self._run, serve, self.requester(caller))
+    def _bind(self, serve: Serve, is_stepped: bool, caller: RemoteCaller) -> OpenCall:
+        run = partial(_run, serve, self.backend(caller))
 
         def open_call(call: Call) -> CallHandler:
-            return TaskCall(call, caller, run, self._tasks)
+            return TaskCall(call, caller, run, self._tasks, is_stepped)
 
         return open_call
 
-    async def _run(self, serve: Serve, requester: Requester, context: TaskCall) -> None:
-        message = await context.read()
-        assert message is not None, "a unary request has a message"
-        try:
-            with self._clients.using(requester.identity) as client, on_behalf_of(requester.origin):
-                await serve(requester, client, message, context)
-        except KvorumError as error:
-            await context.abort(*grpc_failure_of(error))
-
     async def _serve_stream(
-        self,
-        method: str,
-        serve: Serve,
-        requester: Requester,
-        client: NodeClient,
-        message: bytes,
-        context: TaskCall,
+        self, method: str, serve: Serve, backend: Backend, message: bytes, context: TaskCall
     ) -> None:
         """Run the handler `serve` for a streaming gRPC call. Interrupt the call if the caller's
         credentials become invalid.
@@ -258,11 +200,20 @@ class Gateway:
                 code = (ERROR_KEY, ErrorCode.Name(error.code))
                 context.interrupt(status_of(error), error.message, [code])
 
-        caller, identity, is_endless = context.caller, requester.identity, method == "Watch"
+        caller, identity, is_endless = context.caller, backend.identity, method == "Watch"
         with self.streams.hold(
             f"Store/{method}", caller, identity, interrupt, is_endless=is_endless
         ):
-            await serve(requester, client, message, context)
+            await serve(backend, message, context)
+
+
+async def _run(serve: Serve, backend: Backend, context: TaskCall) -> None:
+    message = await context.read()
+    assert message is not None, "a unary request has a message"
+    try:
+        await serve(backend, message, context)
+    except KvorumError as error:
+        context.call.finish(*grpc_failure_of(error))
 
 
 def reachable(listen: str) -> str:

@@ -1,13 +1,27 @@
 """The limits on the gateway's calls, scans and watches, each shared fairly between connections."""
 
+import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Iterator
+from typing import Final, TypeAlias
+from weakref import WeakValueDictionary
 
 from kvorum import Busy
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.clients.load_shedding import FairShareLimiter
 from kvorum_server.config import Config
+from kvorum_server.transport.http2.budgets import REQUEST_BYTES_MAX
+
+PAGE_BYTES: Final = 1 << 20
+PAGES_PER_CONNECTION: Final = 8
+PAGES_PER_NODE: Final = 16
+"""The number of pages that are read concurrently. The limit on replies does not count them yet."""
+
+PageSource: TypeAlias = tuple[tuple[int, ...], bool]
+"""The partitions of a scan, and whether it may be stale. Each source has its own page limits, so a
+partition without a leader does not delay other scans.
+"""
 
 
 class StreamLimit:
@@ -66,8 +80,11 @@ class Limits:
     """One node's limits on the calls that its gateway serves: unary calls, scans and watches."""
 
     def __init__(self, config: Config) -> None:
-        self.config = config
-        self.value_bytes_max = config.value_bytes_max
+        self._calls_max = config.pending_commands_max
+        self._waiting: dict[str, dict[asyncio.Future[bool], int]] = {}
+        """The calls that wait for admission and their sizes, by connection, oldest first."""
+        self._waiting_calls = self._waiting_bytes = 0
+        self._page_slots = WeakValueDictionary[tuple[str, PageSource], asyncio.Semaphore]()
         self._calls = FairShareLimiter(
             requests_max=config.pending_commands_max, bytes_max=config.log_inflight_bytes_max
         )
@@ -83,14 +100,68 @@ class Limits:
             connection=("client_watches_max", config.client_watches_max),
         )
 
-    def start_call(self, connection: str, size_bytes: int, urgent: bool = False) -> None:
-        """Count a unary call of `size_bytes` bytes as in flight. Raise Busy if `connection` has
-        used up its fair share of the node's limit on requests in flight.
+    def page_slots(
+        self, connection: str, source: PageSource
+    ) -> tuple[asyncio.Semaphore, asyncio.Semaphore]:
+        """Return the semaphores of `connection` and of the node for reading a page of `source`."""
+        slots = self._page_slots
+        return (
+            slots.setdefault((connection, source), asyncio.Semaphore(PAGES_PER_CONNECTION)),
+            slots.setdefault(("", source), asyncio.Semaphore(PAGES_PER_NODE)),
+        )
+
+    async def start_call(
+        self, connection: str, size_bytes: int, timeout: float, urgent: bool = False
+    ) -> None:
+        """Count a call of `size_bytes` bytes as in flight. If other large calls leave no capacity,
+        wait up to `timeout` seconds. Raise Busy after that, or if there are too many calls.
         """
-        if not self._calls.take(connection, 1, size_bytes, urgent=urgent):
+        if self._calls.take(connection, 1, size_bytes, urgent=urgent):
+            return
+        has_few_calls = 2 * (self._calls.requests + self._waiting_calls) < self._calls_max
+        fits = self._waiting_bytes + size_bytes <= REQUEST_BYTES_MAX
+        if not (has_few_calls and fits and await self._wait(connection, size_bytes, timeout)):
             pause_ms = self._calls.reject(1, size_bytes)
             raise Busy(f"the node is overloaded; try again in {pause_ms} ms")
 
+    async def _wait(self, connection: str, size_bytes: int, timeout: float) -> bool:
+        loop = asyncio.get_running_loop()
+        admitted: asyncio.Future[bool] = loop.create_future()
+        self._waiting.setdefault(connection, {})[admitted] = size_bytes
+        self._waiting_calls += 1
+        self._waiting_bytes += size_bytes
+        timer = loop.call_later(timeout, self._stop_waiting, connection, admitted, False)
+        try:
+            return await admitted
+        except asyncio.CancelledError:
+            if admitted.done() and not admitted.cancelled() and admitted.result():
+                self.end_call(connection)
+            raise
+        finally:
+            timer.cancel()
+            self._stop_waiting(connection, admitted, False)
+
+    def _stop_waiting(
+        self, connection: str, admitted: "asyncio.Future[bool]", is_admitted: bool
+    ) -> None:
+        queue = self._waiting.get(connection)
+        if queue is None or admitted not in queue:
+            return
+        self._waiting_calls -= 1
+        self._waiting_bytes -= queue.pop(admitted)
+        # The connection moves to the end, so that connections take turns.
+        del self._waiting[connection]
+        if queue:
+            self._waiting[connection] = queue
+        if not admitted.done():
+            admitted.set_result(is_admitted)
+
     def end_call(self, connection: str) -> None:
-        """Decrement the number of unary calls that `connection` has in flight."""
+        """Stop counting one call of `connection`, and admit waiting calls."""
         self._calls.release(connection, 1)
+        while self._waiting:
+            waiter, queue = next(iter(self._waiting.items()))
+            admitted, size_bytes = next(iter(queue.items()))
+            if not admitted.done() and not self._calls.take(waiter, 1, size_bytes):
+                return
+            self._stop_waiting(waiter, admitted, True)

@@ -1,21 +1,21 @@
-"""The fast path for gRPC gets and writes that a replica on this node can serve.
+"""Passes a user's requests to this node's replicas, if they can serve them.
 
-A request is passed directly to the local replica. A successful result is returned to the gRPC
-handler as bytes, without being parsed.
-
-If the replica rejects the request or responds too slowly, the handler falls back to kvorum's client
-library. The library retries the request, possibly on another node. A retried write keeps its
-session and sequence number, so it is applied only once.
+If a replica rejects a request or responds too slowly, the client library sends it again, possibly
+to another node. A retried write keeps its session and sequence number, so it is applied only once.
 """
 
 import asyncio
-from typing import Final, Protocol
+from collections.abc import Callable
+from typing import Any, Final
 
+from kvorum import KvorumError, UnknownOutcome
+from kvorum._core.call import CommandCall, QueryCall, Request
 from kvorum._core.frames import FRAME_BYTES_MAX, FRAME_REQUESTS_MAX
-from kvorum._core.routing import RoutingTable
-from kvorum_proto.command_pb2 import BUSY, UNCERTAIN, Error, Query, Result
+from kvorum._errors import from_wire
+from kvorum._io.caller import Caller
+from kvorum_proto.command_pb2 import BUSY, PERMISSION_DENIED, UNCERTAIN, Error, Query, Result
+from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.clients.client_streams import ClientStreams
 from kvorum_server.clients.request_streams import RequestStreams
 from kvorum_server.events import Proposed, Queried, Reply
 from kvorum_server.multigroup.replica_manager import ReplicaManager
@@ -23,41 +23,15 @@ from kvorum_server.transport.remote_caller import RemoteCaller
 
 ERROR_TAG: Final = Result.ERROR_FIELD_NUMBER << 3 | 2
 """The first byte of an encoded Result that holds an Error."""
+STALE: Final = Query.STALE
 
 SWEEP_SECONDS: Final = 0.25
 WAIT_SECONDS_MAX: Final = 1.0
-"""How long a request waits for a response from this node's replica before it is retried.
-
-A replica that does not respond in this time may have lost its leadership without knowing it.
-"""
-
-
-class LocalRequest(Protocol):
-    """A gRPC call that waits for the result of its query or command from a replica on this node."""
-
-    def succeeded(self, result: bytes) -> None:
-        """Handle the success of this request. `result` is the serialized ``Result`` message from
-        this node's replica.
-        """
-        ...
-
-    def rejected(self, error: Error) -> None:
-        """Handle the `error` with which the request failed on this node. If its code is UNCERTAIN,
-        a write may still be applied; with any other code it will not be.
-        """
-        ...
-
-    def is_overdue(self, now: float) -> bool:
-        """Return whether, at time `now`, this request has waited too long for a response from this
-        node's replica. An overdue request is retried, possibly on another node.
-        """
-        ...
+"""How long a request waits for this node's replica, which may have been deposed, before a retry."""
 
 
 class Batch:
-    """One user's reads and writes, with their request ids, that are passed to a partition's replica
-    together.
-    """
+    """The requests that are passed to one replica together, with their ids."""
 
     def __init__(self) -> None:
         self.query_ids: list[int] = []
@@ -69,91 +43,94 @@ class Batch:
 
 
 class LocalRequests:
-    """Tracks the gRPC requests that wait for a result from this node's replicas.
+    """Chooses between the local replica and `caller` for each request of one user.
 
-    The requests are passed to the replicas in batches, once per event loop iteration. The audit log
-    names `caller` as the sender of these requests.
+    Local requests are passed on once per event loop iteration, with `sender` as their source.
     """
 
     def __init__(
         self,
         manager: ReplicaManager,
-        clients: ClientStreams,
         requests: RequestStreams,
-        caller: RemoteCaller,
+        sender: RemoteCaller,
+        caller: Caller,
+        user: Callable[[], Identity | None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._manager = manager
-        self._clients = clients
         self._requests = requests
-        self._stream = requests.subscribe(caller, self._receive)
-        self._table: RoutingTable | None = None
-        self._batches: dict[tuple[int, Identity | None], Batch] = {}
-        self._pending: dict[int, LocalRequest] = {}
+        self._caller = caller
+        self._user = user
+        self._stream = requests.subscribe(sender, self._receive)
+        self._batches: dict[tuple[int, bool], Batch] = {}
+        """Keyed by (group, whether the commands are urgent)."""
+        self.pending: dict[int, Request] = {}
+        self._scanning_at: dict[int, float] = {}
+        """The time at which each replica last reported that a long scan is still running."""
         self._last_id = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
 
-    def leads(self, group: int) -> bool:
-        """Return whether this node's replica of `group` considers itself the leader."""
-        replica = self._manager.replicas.get(group)
-        return replica is not None and replica.is_leader
-
-    def add_query(
-        self, request: LocalRequest, key: bytes, query: Query, is_stale: bool, user: Identity | None
-    ) -> bool:
-        """Queue a read of `key` for this node's replica of the key's partition. Return False if no
-        replica on this node can serve the read.
-        """
-        table = self._table or self._load_table()
-        if table is None:
+    def query(self, call: QueryCall, now: float) -> bool:
+        """Send the read `call`. Return whether it was passed to the local replica."""
+        query, group = call.query, call.route.group
+        replica = None if self._is_closed else self._manager.replicas.get(group)
+        is_local = replica is not None and call.arm in ("get", "range", "txn")
+        if replica is not None and not replica.is_leader and query.consistency != STALE:
+            # Below that level, the replica would reject every read.
+            is_local = is_local and self._manager.directory.level >= TXN_QUERY_LEVEL
+            if is_local:
+                query.any_replica = True
+        if not is_local:
+            self._caller.submit(call)
             return False
-        group = table.group_of(key)
-        if not (group in self._manager.replicas if is_stale else self.leads(group)):
-            return False
-        batch = self._batch(group, user)
-        batch.query_ids.append(self._register(request))
+        batch = self._batch(group, False)
+        batch.query_ids.append(self._register(call, now))
         batch.queries.append(query)
-        batch.query_bytes += len(key)
+        batch.query_bytes += query.ByteSize()
         return True
 
-    def add_command(
-        self, request: LocalRequest, group: int, encoded: bytes, user: Identity | None
-    ) -> None:
-        """Queue a write for this node's replica of the Raft group `group`. `encoded` is the write,
-        serialized as a ``CommandBatch`` message with one command.
-        """
-        batch = self._batch(group, user)
-        batch.command_ids.append(self._register(request))
+    def command(self, call: CommandCall, now: float) -> bool:
+        """Send the write `call`. Return whether it was passed to the local replica."""
+        route = call.route
+        replica = None if self._is_closed else self._manager.replicas.get(route.group)
+        is_leader = replica is not None and replica.is_leader
+        # The library opens a session if there is none.
+        session = route.session if is_leader and not call.encoded else None
+        if session is not None and session.usable(now) and session.has_capacity():
+            call.encode_with(session)
+        encoded: bytes = call.encoded
+        if not is_leader or not encoded:
+            self._caller.submit(call)
+            return False
+        batch = self._batch(route.group, call.urgent)
+        batch.command_ids.append(self._register(call, now))
         batch.commands.append(encoded)
         batch.command_bytes += len(encoded)
         if len(batch.commands) >= FRAME_REQUESTS_MAX or batch.command_bytes >= FRAME_BYTES_MAX:
             self._flush()
+        return True
 
-    def _load_table(self) -> RoutingTable | None:
-        table = self._clients.hello().table
-        if table.partitions:
-            self._table = RoutingTable(table)
-        return self._table
-
-    def _batch(self, group: int, user: Identity | None) -> Batch:
-        batch = self._batches.get((group, user))
+    def _batch(self, group: int, is_urgent: bool) -> Batch:
+        batch = self._batches.get((group, is_urgent))
         if batch is None:
             if not self._batches:
                 self._loop.call_soon(self._flush)
-            batch = self._batches[group, user] = Batch()
+            batch = self._batches[group, is_urgent] = Batch()
         return batch
 
-    def _register(self, request: LocalRequest) -> int:
+    def _register(self, call: Request, now: float) -> int:
+        call.sent_at = now
         self._last_id += 1
-        self._pending[self._last_id] = request
+        self.pending[self._last_id] = call
         return self._last_id
 
     def _flush(self) -> None:
-        batches, self._batches = self._batches, {}
-        for (group, user), batch in batches.items():
+        batches, self._batches, user = self._batches, {}, self._user()
+        for (group, is_urgent), batch in batches.items():
             if batch.commands:
                 ids, commands = tuple(batch.command_ids), b"".join(batch.commands)
-                proposed = Proposed(self._stream, group, ids, commands, False, user)
+                proposed = Proposed(self._stream, group, ids, commands, is_urgent, user)
                 if not self._requests.propose(proposed, batch.command_bytes):
                     self._reject(batch.command_ids, Error(code=BUSY))
             if batch.queries:
@@ -161,50 +138,71 @@ class LocalRequests:
                 queried = Queried(self._stream, group, ids, queries, user)
                 if not self._requests.query(queried, batch.query_bytes):
                     self._reject(batch.query_ids, Error(code=BUSY))
-        if self._timer is None and self._pending:
+        if self._timer is None and self.pending:
             self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep)
 
     def _receive(self, reply: Reply) -> None:
+        if not reply.ids:
+            self._scanning_at[reply.group] = self._loop.time()
         for index, request_id in enumerate(reply.ids):
-            request, result = self._pending.pop(request_id, None), reply.results[index]
-            if request is None:
+            call: Any = self.pending.pop(request_id, None)
+            if call is None:
                 continue
+            result = reply.results[index]
             if result[0] == ERROR_TAG:
-                request.rejected(Result.FromString(result).error)
-            else:
-                request.succeeded(result)
+                self._forward(call, Result.FromString(result).error)
+                continue
+            if isinstance(call, CommandCall) and call.session is not None:
+                call.session.answered(call.sequence, call.sent_at)
+            if not call.promise.done():
+                call.promise.set_result(call.decode(Result.FromString(result)))
+
+    def _forward(self, call: Request, error: Error) -> None:
+        pending = self._caller.dispatcher.pending
+        if call.promise.done():
+            pending.give_up(call)
+            return
+        if error.code == PERMISSION_DENIED:  # another attempt would be audited again
+            pending.fail(call, from_wire(error))
+            return
+        is_uncertain = False
+        if isinstance(call, CommandCall):
+            is_uncertain = call.uncertain = error.code == UNCERTAIN
+        elif call.query.any_replica:
+            call.query.any_replica = False  # the library expects responses from the leader
+        try:
+            self._caller.submit(call)
+        except KvorumError as failure:
+            reason = f"the write may or may not be applied, because its retry failed: {failure}"
+            pending.fail(call, UnknownOutcome(reason) if is_uncertain else failure)
 
     def _sweep(self) -> None:
         self._flush()  # a request must not be sent after it has been given up
         now = self._loop.time()
-        overdue = [key for key, request in self._pending.items() if request.is_overdue(now)]
+        overdue = [key for key, call in self.pending.items() if self._is_overdue(call, now)]
         self._reject(overdue, Error(code=UNCERTAIN))
-        self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep) if self._pending else None
+        self._timer = self._loop.call_later(SWEEP_SECONDS, self._sweep) if self.pending else None
+
+    def _is_overdue(self, call: Request, now: float) -> bool:
+        since: float = call.sent_at
+        if call.arm == "range":
+            since = max(since, self._scanning_at.get(call.route.group, 0.0))
+        # The library needs the request before the deadline, to report the timeout on time.
+        return bool(now > min(since + WAIT_SECONDS_MAX, call.deadline - SWEEP_SECONDS))
 
     def _reject(self, ids: list[int], error: Error) -> None:
         for request_id in ids:
-            request = self._pending.pop(request_id, None)
-            if request is not None:
-                request.rejected(error)
+            call = self.pending.pop(request_id, None)
+            if call is not None:
+                self._forward(call, error)
 
     def close(self) -> None:
-        """Stop waiting for responses from this node's replicas, because the node is shutting down.
-        Reject each pending request with the error code UNCERTAIN (outcome unknown).
-        """
+        """Pass all pending requests to the library, which fails them when it is closed."""
+        if self._is_closed:
+            return
+        self._is_closed = True
         self._batches.clear()
-        # A rejected request passes itself to the client library for a retry. The gateway closes
-        # that library next, which fails the request.
-        self._reject(list(self._pending), Error(code=UNCERTAIN))
+        self._requests.unsubscribe(self._stream)
+        self._reject(list(self.pending), Error(code=UNCERTAIN))
         if self._timer is not None:
             self._timer.cancel()
-
-
-def payload_of(result: bytes) -> bytes:
-    """Return the encoded message inside an encoded Result, such as its PutResult.
-
-    A Result has one field, so the message follows a one-byte tag and a varint with its length.
-    """
-    start = 1
-    while result[start] >= 0x80:
-        start += 1
-    return result[start + 1 :]

@@ -4,12 +4,14 @@ Programs that do not use kvorum's client library may send a request to any node.
 client to forward the request to the right leader, with the permissions of the program's user.
 """
 
+import asyncio
 import random
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TypeVar
 
 from kvorum import AsyncClient
+from kvorum._core.call import CommandCall, QueryCall
 from kvorum._core.log import SILENT
 from kvorum._core.results import Decoder
 from kvorum._core.route import Route
@@ -20,16 +22,16 @@ from kvorum._io.login import LoggedIn
 from kvorum._types import Bytes, Duration
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_server.auth.tokens import Identity
+from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.origin import ORIGIN
 
 T = TypeVar("T")
 
 
 class ForwardingCaller(Caller):
-    """A request sender that adds the original client's address to each request, for auditing.
+    """Adds the current task's origin to each request, and tries the local replica first."""
 
-    The address is that of the call that the current task serves (see ``origin.py``).
-    """
+    local: LocalRequests
 
     def _start(
         self,
@@ -43,16 +45,26 @@ class ForwardingCaller(Caller):
     ) -> Pending[T]:
         for submission in batch.submissions:
             submission.origin = ORIGIN.get()
-        return super()._start(route, batch, decoder, timeout, idempotent=idempotent, urgent=urgent)
+        loop, seconds = asyncio.get_running_loop(), self.seconds(timeout)
+        future: asyncio.Future[T] = loop.create_future()
+        call = CommandCall(route, batch, decoder, future, loop.time() + seconds, seconds)
+        call.urgent = urgent
+        if idempotent:
+            call.encode_alone(repeatable=True)
+        self.local.command(call, loop.time())
+        return call, future
 
     def start_query(
         self, route: Route, query: Query, decoder: Decoder[T], timeout: Duration | None
     ) -> Pending[T]:
-        """Queue the read request `query`. Its ``origin`` field is set to the address of the client
-        that originally made the request, for the audit log.
-        """
+        """Queue `query`."""
+        query = Query.FromString(query.SerializeToString())  # several groups may share it
         query.origin = ORIGIN.get()
-        return super().start_query(route, query, decoder, timeout)
+        loop, seconds = asyncio.get_running_loop(), self.seconds(timeout)
+        future: asyncio.Future[T] = loop.create_future()
+        call = QueryCall(route, query, decoder, future, loop.time() + seconds, seconds)
+        self.local.query(call, loop.time())
+        return call, future
 
 
 class NodeClient(AsyncClient):
@@ -64,7 +76,12 @@ class NodeClient(AsyncClient):
     _variables: Mapping[str, str] = {}
 
     def __init__(
-        self, address: str, dial: Dial, user: Identity | None, randomness: random.Random
+        self,
+        address: str,
+        dial: Dial,
+        user: Identity | None,
+        randomness: random.Random,
+        open_local: Callable[[Caller, Callable[[], Identity | None]], LocalRequests],
     ) -> None:
         async def dial_as_user(address: str, method: str) -> Dialled:
             # The gateway has authenticated the caller. A node that rejects the token briefly has a
@@ -78,11 +95,18 @@ class NodeClient(AsyncClient):
             log=SILENT,
         )
         super().__init__(address, tracing=False)
+        assert isinstance(self._caller, ForwardingCaller)
         self.caller = self._caller
+        self.local = self.caller.local = open_local(self.caller, lambda: self.user)
         self.user = user
         """The user on whose behalf this client sends requests. Each new connection authenticates as
         this user.
         """
+
+    async def close(self) -> None:
+        """Fail all pending requests, and close the connections."""
+        self.local.close()
+        await super().close()
 
     @staticmethod
     def _caller_type(namespace: Bytes | None) -> Callable[..., Caller]:

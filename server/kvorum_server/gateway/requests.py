@@ -3,12 +3,12 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from kvorum import InvalidRequest, LimitExceeded
-from kvorum._core.results import Decoder
 from kvorum._operations import RESERVED, TXN_DEPTH_MAX, as_key
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
@@ -191,27 +191,20 @@ class WriteMethod:
     """The conversions for one gRPC write method, such as ``Put``: from its request to a replicated
     command, and from the command's result to its response.
 
-    ``fill`` copies the request into the command and returns its key, or None for a txn. ``decoder``
-    converts the command's result to the response.
+    ``fill`` copies the request into the command and returns its key, or None for a txn.
     """
 
     request: type[Message]
     fill: Callable[[wire.Submission, Any], bytes | None]
-    decoder: Decoder[Message]
+    response_of: Callable[[wire.Result], Message]
 
-
-GET: Final[Decoder[Message]] = Decoder("get", lambda result: result.get)
 
 WRITE_METHODS: Final[Mapping[str, WriteMethod]] = {
-    "Put": WriteMethod(api.PutRequest, _fill_put, Decoder("put", lambda result: result.put)),
-    "Delete": WriteMethod(
-        api.DeleteRequest, _fill_delete, Decoder("delete", lambda result: result.delete)
-    ),
-    "Increment": WriteMethod(
-        api.IncrementRequest, _fill_increment, Decoder("increment", lambda result: result.increment)
-    ),
+    "Put": WriteMethod(api.PutRequest, _fill_put, attrgetter("put")),
+    "Delete": WriteMethod(api.DeleteRequest, _fill_delete, attrgetter("delete")),
+    "Increment": WriteMethod(api.IncrementRequest, _fill_increment, attrgetter("increment")),
     "CompareAndSet": WriteMethod(
-        api.CompareAndSetRequest, _fill_compare_and_set, Decoder("txn", _compare_and_set_result)
+        api.CompareAndSetRequest, _fill_compare_and_set, _compare_and_set_result
     ),
-    "Txn": WriteMethod(api.TxnRequest, _fill_txn, Decoder("txn", lambda result: result.txn)),
+    "Txn": WriteMethod(api.TxnRequest, _fill_txn, attrgetter("txn")),
 }

@@ -1,25 +1,34 @@
-"""The methods of ``kvorum.v1.Store`` that run in a task: Scan, Watch and the lease calls."""
+"""The methods of ``kvorum.v1.Store``."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, TypeAlias
-from weakref import WeakValueDictionary
 
 from google.protobuf.message import Message
 
-from kvorum import InvalidRequest, Item, LeaseNotFound
+from kvorum import InvalidRequest, Item, LeaseNotFound, UnknownOutcome
 from kvorum._core.scan import Paged
+from kvorum._kv.txn_reads import complete_reads, has_truncated_reads
 from kvorum._operations import range_of
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto import store_pb2 as api
-from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_proto.wire.txns import is_read_only
 from kvorum_server.config import Config
-from kvorum_server.gateway.direct_calls import Requester
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
-from kvorum_server.gateway.requests import DEFAULT_SECONDS, cluster_timeout, parse
-from kvorum_server.gateway.subscription import EventEncoder, Subscription, has_current_replica
+from kvorum_server.gateway.requests import (
+    DEFAULT_SECONDS,
+    WriteMethod,
+    add_request_id,
+    cluster_timeout,
+    get_query,
+    parse,
+)
+from kvorum_server.gateway.statuses import LevelTooLow
+from kvorum_server.gateway.subscription import EventEncoder, has_current_replica
 from kvorum_server.gateway.watch_call import GrpcOutput, WatchCall, encode_changes
+from kvorum_server.kv.request_ids import FIRST_LEVEL as REQUEST_IDS_LEVEL
 from kvorum_server.multigroup.replica_manager import ReplicaManager
 from kvorum_server.transport.http2.task_call import TaskCall
 
@@ -28,25 +37,94 @@ MESSAGE_BYTES = 256 << 10
 
 Even with one more item of 1.5 MiB, it stays below the 4 MiB that most clients accept.
 """
-PAGE_BYTES = 1 << 20
-PAGES_PER_CONNECTION = 8
-PAGES_PER_NODE = 16
-"""The maximum number of scan result pages that a node reads concurrently. The limit applies
-separately to each set of partitions that is being scanned.
+TXN_RESULT_BYTES_MAX = 4 << 20
+"""The limit for a txn's response after its truncated reads are completed."""
 
-This bounds memory use, because the limit on buffered replies does not count a page that is still
-being read.
-"""
-
-PageSource: TypeAlias = tuple[tuple[int, ...], bool]
-"""What a range scan reads from: (partition ids, whether stale reads are allowed).
-
-A node limits concurrent scan reads separately for each ``PageSource``. A partition without a leader
-therefore does not delay the scans of other partitions.
-"""
-
-Serve: TypeAlias = Callable[[Requester, NodeClient, bytes, TaskCall], Awaitable[None]]
+Serve: TypeAlias = Callable[[Backend, bytes, TaskCall], Awaitable[None]]
 LeaseMethod: TypeAlias = Callable[[NodeClient, Any, float], Awaitable[Message]]
+
+
+async def serve_get(backend: Backend, message: bytes, context: TaskCall) -> None:
+    """Handle ``Get``. If the client reads slowly, discard the result and read again later."""
+    timeout = cluster_timeout(context.time_remaining())
+    await backend.limits.start_call(backend.connection, len(message), timeout)
+    try:
+        request = parse(api.GetRequest, message, backend.config)
+        query = get_query(request, request.HasField("max_staleness_ms"))
+        group = (await backend.table(timeout)).group_of(request.key)
+        while True:
+            response = (await backend.query(group, query, timeout)).get.SerializeToString()
+            size = len(response)
+            if context.can_send(size):
+                break
+            response = b""
+            await context.wait_for_capacity(size)
+            backend.check_credentials("get")
+            timeout = cluster_timeout(context.time_remaining())
+    finally:
+        backend.limits.end_call(backend.connection)
+    context.respond(response)
+
+
+async def serve_write(
+    method: WriteMethod, backend: Backend, message: bytes, context: TaskCall
+) -> None:
+    """Handle ``Put``, ``Delete``, ``Increment``, ``CompareAndSet`` or ``Txn``."""
+    timeout = cluster_timeout(context.time_remaining())
+    await backend.limits.start_call(backend.connection, len(message), timeout)
+    request_id = ""
+    try:
+        request: Any = parse(method.request, message, backend.config)
+        batch, timeout = wire.CommandBatch(), cluster_timeout(context.time_remaining())
+        command = batch.submissions.add()
+        key, request_id = method.fill(command, request), request.request_id
+        table = await backend.table(timeout)
+        group = table.group_of_txn(command.txn) if key is None else table.group_of(key)
+        if request_id:
+            add_request_id(command, request_id)
+            await _check_request_ids_level(backend, timeout)
+        if key is None and not request_id and is_read_only(command.txn):
+            result = await backend.read_txn(group, batch, timeout)
+        else:
+            result = await backend.command(group, batch, timeout, bool(request_id))
+        request_id = ""  # a retry would not repeat the reads that fail below
+        if key is None and has_truncated_reads(command.txn, result.txn):
+            await _complete_txn(backend, group, command.txn, result.txn, context)
+    except UnknownOutcome as error:
+        if request_id:
+            raise UnknownOutcome(f"{error}; retry it with the same request_id") from None
+        raise
+    finally:
+        backend.limits.end_call(backend.connection)
+    context.respond(method.response_of(result).SerializeToString())
+
+
+async def _check_request_ids_level(backend: Backend, timeout: float) -> None:
+    if backend.level >= REQUEST_IDS_LEVEL:
+        return
+    # This node's view of the feature level may be stale, so query the catalog.
+    level = (await backend.client().membership(timeout=timeout)).level
+    if level < REQUEST_IDS_LEVEL:
+        raise LevelTooLow(
+            f"request ids need feature level {REQUEST_IDS_LEVEL}, but this cluster has "
+            f"{level}; upgrade all nodes, then run 'kvorum cluster level {REQUEST_IDS_LEVEL}'"
+        )
+
+
+async def _complete_txn(
+    backend: Backend, group: int, txn: wire.Txn, result: wire.TxnResult, context: TaskCall
+) -> None:
+    deadline = asyncio.get_running_loop().time() + cluster_timeout(context.time_remaining())
+
+    async def complete() -> None:
+        with backend.embedded() as client:
+            caller = client.caller
+            route = caller.dispatcher.route(group)
+            await complete_reads(
+                caller, route, txn, result, deadline=deadline, bytes_max=TXN_RESULT_BYTES_MAX
+            )
+
+    await asyncio.create_task(complete())  # the origin is a context variable, which needs a task
 
 
 class Streams:
@@ -56,23 +134,18 @@ class Streams:
     to reading each page of a scan, and to starting a watch.
     """
 
-    def __init__(self, watches: WatchStreams, manager: ReplicaManager, config: Config) -> None:
+    def __init__(self, manager: ReplicaManager, config: Config) -> None:
         self._is_current = partial(has_current_replica, manager)
-        self._watches = watches
         self._progress_seconds = config.watch_progress_interval_ms / 1000
         self._silence_seconds_max = config.watch_silence_ms_max / 1000
         self._encoder = EventEncoder(encode_changes)
-        self._page_slots = WeakValueDictionary[tuple[str, PageSource], asyncio.Semaphore]()
-        self._node_slots: dict[PageSource, asyncio.Semaphore] = {}
 
-    async def scan(
-        self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
-    ) -> None:
+    async def scan(self, backend: Backend, message: bytes, context: TaskCall) -> None:
         """Handle ``Scan``: stream the items of a key range, only as fast as the client
         reads them.
         """
-        with requester.limits.scans.hold(requester.connection, requester.identity):
-            request = parse(api.ScanRequest, message, requester.limits.config)
+        with backend.count_scan(), backend.embedded() as client:
+            request = parse(api.ScanRequest, message, backend.config)
             is_stale = request.HasField("max_staleness_ms")
             start, end, prefix = request.start or None, request.end or None, request.prefix or None
             items = client.scan(
@@ -89,17 +162,15 @@ class Streams:
             assert isinstance(items, Paged)
             table = await client.caller.table("scan", _page_timeout(context))
             source = (table.groups_of_range(*range_of(start, end, prefix)), is_stale)
-            await self._send_pages(items, source, _items_message, requester, context)
+            post = partial(_post_page, _items_message, context)
+            await backend.send_pages(items.pages, source, context, post)
 
-    async def watch(
-        self, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
-    ) -> None:
+    async def watch(self, backend: Backend, message: bytes, context: TaskCall) -> None:
         """Handle ``Watch``: stream the changes to a key or range, only as fast as the client reads
         them.
         """
-        hold = partial(requester.limits.watches.hold, requester.connection, requester.identity)
-        with hold():
-            request = parse(api.WatchRequest, message, requester.limits.config)
+        with backend.count_watches(), backend.embedded() as client:
+            request = parse(api.WatchRequest, message, backend.config)
             if request.from_revision and request.resume:
                 raise InvalidRequest("give either from_revision or resume, not both")
             if len(request.resume) > 1:
@@ -120,60 +191,23 @@ class Streams:
                 timeout=_page_timeout(context),
             )
             starts = await watch._find_start_revisions()
-        with hold(len(starts)):
+        with backend.count_watches(len(starts)), backend.embedded():
             if request.present:
                 await context.write(b"")
-                present = Paged(watch._items_before(starts))
+                post = partial(_post_page, _puts_message, context)
                 source = (tuple(sorted(starts)), False)
-                await self._send_pages(present, source, _puts_message, requester, context)
-            watch._wanted.origin = requester.origin
-            subscribe = partial(
-                Subscription,
-                wanted=watch._wanted,
-                starts=starts,
-                encoder=self._encoder,
-                watches=self._watches,
-                remote=context.caller,
-                identity=requester.identity,
-                caller=client.caller,
-            )
+                await backend.send_pages(watch._items_before(starts), source, context, post)
+            subscribe = partial(backend.subscribe, watch._wanted, starts, self._encoder)
             await WatchCall(GrpcOutput(context), subscribe).run(
                 self._progress_seconds, self._silence_seconds_max, self._is_current
             )
 
-    async def _send_pages(
-        self,
-        items: Paged[Item],
-        source: PageSource,
-        message_of: Callable[[list[wire.Item]], Message],
-        requester: Requester,
-        context: TaskCall,
-    ) -> None:
-        """Stream the pages of `items` to the client. Each page is read only when the connection has
-        capacity for it, so that a call does not keep a page in memory while it waits.
-        """
-        slots = self._page_slots.setdefault(
-            (requester.connection, source), asyncio.Semaphore(PAGES_PER_CONNECTION)
-        )
-        node_slots = self._node_slots.setdefault(source, asyncio.Semaphore(PAGES_PER_NODE))
-        while True:
-            await context.wait_for_capacity(PAGE_BYTES)
-            async with slots, node_slots:
-                if not context.call.can_send(PAGE_BYTES):
-                    continue
-                page = await anext(items.pages, None)
-                if page is None:
-                    return
-                assert isinstance(page, list)
-                _post_page(page, message_of, context)
-
 
 def _post_page(
-    page: list[Item], message_of: Callable[[list[wire.Item]], Message], context: TaskCall
+    message_of: Callable[[list[wire.Item]], Message], context: TaskCall, page: list[Item]
 ) -> None:
     for part in _split(page):
         context.post(message_of(part).SerializeToString())
-    page.clear()  # the suspended scan still refers to the list
 
 
 def _page_timeout(context: TaskCall) -> float:
@@ -216,20 +250,20 @@ def _puts_message(items: list[wire.Item]) -> Message:
 # --- Leases ---
 
 
-async def serve_lease_call(
-    name: str, requester: Requester, client: NodeClient, message: bytes, context: TaskCall
-) -> None:
+async def serve_lease_call(name: str, backend: Backend, message: bytes, context: TaskCall) -> None:
     """Serve a gRPC lease call, such as ``LeaseKeepAlive``, by sending its request to every
     partition. `name` is the method's key in ``LEASE_METHODS``.
     """
     kind, method = LEASE_METHODS[name]
-    requester.limits.start_call(requester.connection, len(message), name == "LeaseKeepAlive")
+    timeout = cluster_timeout(context.time_remaining())
+    is_urgent = name == "LeaseKeepAlive"
+    await backend.limits.start_call(backend.connection, len(message), timeout, is_urgent)
     try:
-        timeout = cluster_timeout(context.time_remaining())
-        response = await method(client, parse(kind, message, requester.limits.config), timeout)
+        with backend.embedded() as client:
+            response = await method(client, parse(kind, message, backend.config), timeout)
     finally:
-        requester.limits.end_call(requester.connection)
-    context.call.respond(response.SerializeToString())
+        backend.limits.end_call(backend.connection)
+    context.respond(response.SerializeToString())
 
 
 async def _grant(client: NodeClient, request: api.LeaseGrantRequest, timeout: float) -> Message:

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol, cast
 
-from kvorum import KvorumError, TooStale
+from kvorum import Busy, KvorumError, LimitExceeded, TooStale, Unavailable
 from kvorum._core.watch_registry import QUIET_SECONDS, RETRYABLE_CODES
 from kvorum._errors import from_wire
 from kvorum._io.caller import Caller
@@ -428,7 +428,7 @@ class Subscription:
         try:
             relay = Relay(self._caller, self._create(position), lambda: self._relay(position))
         except KvorumError as error:
-            self._fail(error)
+            self._fail(_relay_error(error))
         else:
             self._relays[position] = relay
             if self._on_progress is not None:
@@ -441,7 +441,7 @@ class Subscription:
                 self._deliver(position, self._encoder.batch_of(events))
                 delay_seconds = 0.0
         except KvorumError as error:
-            self._fail(error)
+            self._fail(_relay_error(error))
             return
         if relay is not None and self._on_progress is not None:
             position.advance(relay.next_revision())
@@ -453,3 +453,14 @@ class Subscription:
     def _fail(self, error: KvorumError) -> None:
         self.detach()
         self._subscriber.failed(error)
+
+
+def _relay_error(error: KvorumError) -> KvorumError:
+    """Return the error for a watch whose relay has failed with `error`."""
+    # All relays of a user share one connection. Its limits are not the fault of a single watch.
+    if isinstance(error, (Busy, LimitExceeded)):
+        return Unavailable(
+            f"this node has no current replica, and cannot relay the watch ({error}); resume the "
+            "watch on another node"
+        )
+    return error

@@ -78,13 +78,6 @@ class UserClients:
         finally:
             self._release(client.caller)
 
-    def keep_open(self, caller: Caller, task: "asyncio.Task[None]") -> None:
-        """Prevent this cache from closing a ``NodeClient`` as idle until `task` has ended. `caller`
-        must be that client's ``caller`` attribute.
-        """
-        self._in_use[caller] += 1
-        task.add_done_callback(lambda _: self._release(caller))
-
     def _release(self, caller: Caller) -> None:
         self._in_use[caller] -= 1
         if not self._in_use[caller]:
@@ -111,6 +104,4 @@ class UserClients:
 def _has_requests(client: NodeClient) -> bool:
     """Return whether `client` has any request that is queued or still waits for its response."""
     dispatcher = client.caller.dispatcher
-    return bool(dispatcher.pending.calls) or any(
-        session.waiting for _, session in dispatcher.open_sessions()
-    )
+    return bool(dispatcher.pending.calls or client.local.pending)

@@ -10,8 +10,8 @@ from typing import Final
 
 from aiohttp import web
 
-from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.limits import StreamLimit
 from kvorum_server.transport.http2.budgets import SMALL_REPLY_BYTES, RequestBudget
 from kvorum_server.transport.http2.plain_call import PlainCall
@@ -119,16 +119,14 @@ class ApiCalls:
         """Whether new calls must be rejected because the node is shutting down."""
 
     @contextlib.contextmanager
-    def admit(
-        self, request: web.Request, address: str, identity: Identity | None, *, is_waiting: bool
-    ) -> Iterator[None]:
-        """Count `request` as a running call of the client at `address` during the ``with`` block.
-        Raise Busy if the node or the user `identity` has too many calls.
+    def admit(self, request: web.Request, backend: Backend, *, is_waiting: bool) -> Iterator[None]:
+        """Count `request` as a running call during the ``with`` block. Raise Busy if the node or
+        the user has too many calls.
 
         Set `is_waiting` for a call that may wait indefinitely, such as a watch.
         """
         limit = self._waiting_calls if is_waiting else self._other_calls
-        with limit.hold(address, identity):
+        with limit.hold(backend.connection, backend.limited_user()):
             if isinstance(request.transport, PlainCall):
                 request.transport.leave_queue()
             self.running += 1

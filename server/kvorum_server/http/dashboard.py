@@ -5,10 +5,11 @@ It shows what the viewer is permitted to see. With auth enabled, the viewer logs
 stores the token.
 """
 
+import asyncio
+import contextlib
 import json
 from base64 import b64decode
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from importlib import resources
 
 from aiohttp import web
@@ -52,7 +53,7 @@ KEYS_MAX = 1000
 LOGIN_BYTES_MAX = 16 << 10
 INT64_MAX = (1 << 63) - 1
 
-Client = Callable[[RemoteCaller], AbstractAsyncContextManager[AsyncClient]]
+Client = Callable[[RemoteCaller], contextlib.AbstractAsyncContextManager[AsyncClient]]
 ApiHandler = Callable[[web.Request, AsyncClient], Awaitable[Json]]
 
 
@@ -77,6 +78,7 @@ class Dashboard:
         self._guard = guard
         self._logins = logins
         self._hosts = hosts
+        self._history_lock = asyncio.Lock()
 
     def routes(self) -> list[web.RouteDef]:
         """Return the dashboard's routes."""
@@ -87,7 +89,7 @@ class Dashboard:
             web.get("/api/key", self._api(self._key)),
             web.put("/api/key", self._api(self._write)),
             web.delete("/api/key", self._api(self._write)),
-            web.get("/api/history", self._api(_history, self._gateway.watching_client)),
+            web.get("/api/history", self._api(_history, self._history_client)),
             web.get("/api/recipes", self._api(_recipes)),
             web.get("/api/leases", self._api(_leases)),
             web.get("/api/lease", self._api(_lease)),
@@ -164,7 +166,7 @@ class Dashboard:
         `client_for` provides the kvorum client that is passed to `handler`. By default, all
         requests of one user share one client.
         """
-        client_for = client_for or self._gateway.client
+        client_for = client_for or self._shared_client
 
         async def handle(request: web.Request) -> web.Response:
             try:
@@ -186,6 +188,23 @@ class Dashboard:
             )
 
         return self._same_origin(handle)
+
+    @contextlib.asynccontextmanager
+    async def _shared_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
+        backend = self._gateway.backend(caller)
+        async with backend.admitted(0):
+            with backend.embedded() as client:
+                yield client
+
+    @contextlib.asynccontextmanager
+    async def _history_client(self, caller: RemoteCaller) -> AsyncIterator[AsyncClient]:
+        # A history may have to be read in full, so only one is read at a time.
+        async with (
+            self._gateway.backend(caller).admitted(0),
+            self._history_lock,
+            self._gateway.watching_client(caller) as client,
+        ):
+            yield client
 
     async def _cluster(self, request: web.Request, client: AsyncClient) -> Json:
         identity = self._guard.identity(caller_of(request))
@@ -229,7 +248,7 @@ class Dashboard:
                 f"the value is larger than {self._value_bytes_max} bytes; shorten it, or raise the "
                 "server option value_bytes_max",
             )
-        self._gateway.requester(caller_of(request)).check_credentials(request.path)
+        self._gateway.backend(caller_of(request)).check_credentials(request.path)
         return await key_browser.write_key(client, key, value, revision)
 
 

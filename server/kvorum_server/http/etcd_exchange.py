@@ -101,6 +101,8 @@ class JsonExchange(HttpExchange):
     It implements ``Exchange``.
     """
 
+    has_message = False
+
     def __init__(
         self,
         request: web.Request,
@@ -183,6 +185,10 @@ class JsonExchange(HttpExchange):
             super().post(message)
         else:
             self._queue(message)
+
+    def respond(self, message: bytes, /) -> None:
+        """Queue the only response `message`."""
+        self.post(message)
 
     async def finish(self, failure: Failure | None) -> web.StreamResponse:
         """Complete the HTTP response: send the queued messages, followed by the error `failure` if

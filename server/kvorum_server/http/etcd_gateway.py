@@ -20,6 +20,7 @@ from kvorum_server.etcd.errors import (
     kvorum_failure,
 )
 from kvorum_server.etcd.keyspace import ETCD_VERSION
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.etcd_exchange import (
     JsonExchange,
@@ -163,8 +164,9 @@ class JsonGateway:
             caller = self._authorize(name, request)
             recheck = partial(self._guard.authorize, name, caller, True)
             exchange = JsonExchange(request, signature, caller, self._calls.buffers, recheck)
-            with self._admit(name, caller, request), contextlib.closing(exchange):
-                return await exchange.finish(await self._api.serve(name, exchange))
+            backend = self._api.backend(caller)
+            with self._admit(name, backend, request), contextlib.closing(exchange):
+                return await exchange.finish(await self._api.serve(name, exchange, backend))
         except (EtcdError, Busy) as error:
             return error_response(
                 failure_of(error), request, is_stream=signature.has_response_stream
@@ -191,7 +193,7 @@ class JsonGateway:
         return caller
 
     def _admit(
-        self, name: str, caller: RemoteCaller, request: web.Request
+        self, name: str, backend: Backend, request: web.Request
     ) -> contextlib.AbstractContextManager[None]:
         """Return a context manager that counts a call of the method `name` against the limit on
         concurrent calls, and raises Busy if the limit is reached.
@@ -200,5 +202,4 @@ class JsonGateway:
             # Callers without credentials must not use up the limits of users.
             return contextlib.nullcontext()
         is_waiting = self._api.methods[name].is_endless and name != KEEP_ALIVE
-        identity = self._guard.identity(caller)
-        return self._calls.admit(request, caller.address, identity, is_waiting=is_waiting)
+        return self._calls.admit(request, backend, is_waiting=is_waiting)

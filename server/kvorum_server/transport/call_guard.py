@@ -155,6 +155,11 @@ class CallGuard:
         identity = self._access.identify(caller.names.user, caller.token)
         return None if isinstance(identity, Error) else identity
 
+    def is_administrator(self, identity: Identity) -> bool:
+        """Return whether `identity` is an administrator, as far as this node knows."""
+        permissions = self._access.known_permissions(identity)
+        return permissions is not None and permissions.is_administrator
+
     def token(self, identity: Identity | None) -> str:
         """Return an authentication token with which this node sends requests on behalf of the user
         `identity`. Return an empty string if there is no user or no token can be issued.

@@ -1,28 +1,29 @@
 """Mutants of the gRPC gateway. See ``consensus.py`` for the conventions."""
 
+import sys
+
 import pytest
 
 from kvorum import KvorumError, UnknownOutcome
-from kvorum._core.call import CommandCall, Request
-from kvorum._io.caller import Caller
-from kvorum_proto import store_pb2 as api
+from kvorum._core.call import CommandCall
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.gateway import statuses
-from kvorum_server.gateway.direct_calls import DirectCall, GetCall, WriteCall
+from kvorum_server.gateway import statuses, store
+from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.local_requests import LocalRequests
+from kvorum_server.gateway.requests import get_query
 from kvorum_server.gateway.subscription import Position, Subscription
 from kvorum_server.transport.status import Status
 
 
 def retry_grpc_write_without_session(patch: pytest.MonkeyPatch) -> None:
     """The gateway retries a gRPC write without a session, so it can be applied twice."""
-    original = WriteCall._dispatch
+    original = LocalRequests.command
 
-    def dispatch(self: DirectCall, caller: Caller, request: Request) -> None:
-        if isinstance(request, CommandCall):
-            request.encode_alone(repeatable=True)
-        original(self, caller, request)
+    def command(self: LocalRequests, call: CommandCall, now: float) -> bool:
+        call.encode_alone(repeatable=True)
+        return original(self, call, now)
 
-    patch.setattr(WriteCall, "_dispatch", dispatch)
+    patch.setattr(LocalRequests, "command", command)
 
 
 def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:
@@ -33,15 +34,7 @@ def report_unknown_outcome_as_unavailable(patch: pytest.MonkeyPatch) -> None:
 
 def serve_grpc_get_as_stale(patch: pytest.MonkeyPatch) -> None:
     """The gateway serves a linearizable get from any replica."""
-
-    original = GetCall._start
-
-    def start(self: GetCall, message: bytes) -> None:
-        request = api.GetRequest.FromString(message)
-        request.max_staleness_ms = request.max_staleness_ms  # if it was absent, 0 = unbounded
-        original(self, request.SerializeToString())
-
-    patch.setattr(GetCall, "_start", start)
+    patch.setattr(store, "get_query", lambda request, _: get_query(request, True))
 
 
 def repeat_events_after_reattach(patch: pytest.MonkeyPatch) -> None:
@@ -58,10 +51,10 @@ def repeat_events_after_reattach(patch: pytest.MonkeyPatch) -> None:
 
 def keep_share_of_failed_call(patch: pytest.MonkeyPatch) -> None:
     """A gRPC call that fails is never subtracted from its connection's calls in flight."""
-    original = DirectCall.set_exception
+    original = Limits.end_call
 
-    def set_exception(self: DirectCall, error: KvorumError) -> None:
-        self._has_share = False
-        original(self, error)
+    def end_call(self: Limits, connection: str) -> None:
+        if not isinstance(sys.exception(), KvorumError):
+            original(self, connection)
 
-    patch.setattr(DirectCall, "set_exception", set_exception)
+    patch.setattr(Limits, "end_call", end_call)

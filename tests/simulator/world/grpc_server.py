@@ -102,13 +102,15 @@ class GrpcServer:
 
     def resources_in_use(self) -> dict[str, int]:
         """Return the current usage of each resource, such as reply bytes, omitting zeros."""
-        limits, replies = self._gateway._limits, self._http2.replies
+        limits, replies = self._gateway._shared.limits, self._http2.replies
         counts = {
             "request bytes": self._http2.requests.used_bytes,
             "reply bytes": replies.unsent_bytes,
             "backlogged connections": replies.backlogged_connections,
             "calls": limits._calls.requests,
-            "local requests": len(self._gateway._local._pending),
+            "local requests": sum(
+                len(one.local.pending) for one in self._gateway._clients._clients.values()
+            ),
             "watches": limits.watches._shares.requests,
             "users with watches": len(limits.watches._by_user),
             "subscriptions": len(self._core.watches._subscribers),

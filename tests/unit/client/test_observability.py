@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import random
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -20,8 +19,7 @@ from kvorum._core.log import SILENT
 from kvorum._io import tracing
 from kvorum._io.tracing import SpanTarget
 from kvorum_cli.settings import Settings, open_client
-from kvorum_proto.wire.stream import dial
-from kvorum_server.gateway.node_client import NodeClient
+from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import UNREACHABLE
 from tests.kit.local_node import local_node
 
@@ -131,14 +129,16 @@ async def test_failed_scan_is_an_error_span(exporter: InMemorySpanExporter) -> N
 
 
 async def test_clients_of_cli_and_node_record_no_spans(
-    address: str, exporter: InMemorySpanExporter
+    address: str, exporter: InMemorySpanExporter, tmp_path
 ) -> None:
-    internal = NodeClient(address, dial, None, random.Random(1))
-    assert internal.caller.environment.log is SILENT
-    for client in (internal, open_client(Settings(), address), AsyncClient(address, tracing=False)):
-        with APPLICATION.start_as_current_span("request"):
-            async with client:
-                await client.put("key", "value")
+    async with local_node(tmp_path / "own") as node:
+        internal = node.gateway.backend(ANONYMOUS_CALLER).client()
+        assert internal.caller.environment.log is SILENT
+        others = open_client(Settings(), address), AsyncClient(address, tracing=False)
+        for client in (internal, *others):
+            with APPLICATION.start_as_current_span("request"):
+                async with client:
+                    await client.put("key", "value")
     assert not exporter.get_finished_spans()
 
 

@@ -12,9 +12,9 @@ from aiohttp import web
 from kvorum import ClientClosed, KvorumError, PermissionDenied, Unauthenticated, Unavailable
 from kvorum._errors import from_wire
 from kvorum_server.clients.logins import LoginRejected, Logins
-from kvorum_server.gateway.gateway import Gateway, LocalNode
+from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.gateway.open_streams import Interrupted
-from kvorum_server.gateway.origin import on_behalf_of
 from kvorum_server.http.api_calls import ApiCalls
 from kvorum_server.http.origins import ForbiddenOrigin, check_origin, origin_to_check
 from kvorum_server.http.requests import TOKEN_COOKIE, connection_of, password_in
@@ -100,15 +100,14 @@ class RestApi:
             caller = await self._authorize(path, request)
             operation = self._operation(path, request.method)
             parameters = Parameters(request.rel_url.raw_query_string, operation.parameters)
-            requester = self._gateway.requester(caller)
-            identity, is_waiting = requester.identity, path == WATCH_PATH
+            backend = self._gateway.backend(caller)
+            is_waiting = path == WATCH_PATH
             with (
-                self._calls.admit(request, caller.address, identity, is_waiting=is_waiting),
+                self._calls.admit(request, backend, is_waiting=is_waiting),
                 contextlib.closing(RestExchange(request, self._calls.buffers)) as exchange,
-                requester.clients.using(identity) as client,
-                on_behalf_of(requester.origin),
+                backend.embedded() as client,
             ):
-                call = RestCall(request, parameters, exchange, caller, requester, client)
+                call = RestCall(request, parameters, exchange, backend, client)
                 return await _serve(operation, call)
         except (KvorumError, RestError) as error:
             return rest_error(error).response()

@@ -4,11 +4,10 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
-from kvorum_server.gateway.direct_calls import Requester
+from kvorum_server.gateway.backend import Backend
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.http.rest.exchange import RestExchange
 from kvorum_server.http.rest.urls import Parameters
-from kvorum_server.transport.remote_caller import RemoteCaller
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +19,5 @@ class RestCall:
     request: web.Request
     parameters: Parameters
     exchange: RestExchange
-    caller: RemoteCaller
-    requester: Requester
+    backend: Backend
     client: NodeClient

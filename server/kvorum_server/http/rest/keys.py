@@ -1,7 +1,5 @@
 """Reads, writes and deletes one key: ``/v1/kv/KEY``."""
 
-import contextlib
-from collections.abc import Iterator
 from http import HTTPStatus
 
 from aiohttp import web
@@ -18,7 +16,7 @@ VALUE_HEADERS = {"Content-Type": "application/octet-stream", "Content-Dispositio
 async def get_key(call: RestCall) -> web.StreamResponse:
     """Handle GET and HEAD: respond with the key's value, and with its revision as the ETag."""
     key, preconditions = _key_of(call), Preconditions(call.request)
-    with _in_flight(call, len(key)):
+    async with call.backend.admitted(len(key)):
         item = await call.client.get(
             key,
             revision=call.parameters.integer("revision"),
@@ -45,9 +43,9 @@ async def put_key(call: RestCall) -> web.StreamResponse:
                 f"Content-Encoding {encoding[:40]!r} is not supported; remove the header and send "
                 "exactly the bytes to store"
             )
-    value = await call.exchange.read_value(call.requester.limits.value_bytes_max)
-    call.requester.check_credentials("/v1/kv/*")
-    with _in_flight(call, len(key) + len(value)):
+    value = await call.exchange.read_value(call.backend.config.value_bytes_max)
+    call.backend.check_credentials("/v1/kv/*")
+    async with call.backend.admitted(len(key) + len(value)):
         if preconditions:
             revision = await preconditions.write(call.client, Put(key, value, ttl=ttl))
         else:
@@ -61,7 +59,7 @@ async def put_key(call: RestCall) -> web.StreamResponse:
 async def delete_key(call: RestCall) -> web.StreamResponse:
     """Handle DELETE: delete the key. Raise KeyNotFound if it does not exist."""
     key, preconditions = _key_of(call), Preconditions(call.request)
-    with _in_flight(call, len(key)):
+    async with call.backend.admitted(len(key)):
         if preconditions:
             is_deleted = await preconditions.write(call.client, Delete(key)) is not None
         else:
@@ -82,14 +80,3 @@ def _key_of(call: RestCall) -> bytes:
 def _not_found(key: bytes) -> KeyNotFound:
     name = key[:100].decode(errors="backslashreplace")
     return KeyNotFound(f"the key {name!r} does not exist; to list keys, GET /v1/kv?prefix=")
-
-
-@contextlib.contextmanager
-def _in_flight(call: RestCall, size_bytes: int) -> Iterator[None]:
-    """Count the call against the node's limit on requests in flight, or raise Busy."""
-    limits, connection = call.requester.limits, call.requester.connection
-    limits.start_call(connection, size_bytes)
-    try:
-        yield
-    finally:
-        limits.end_call(connection)

@@ -1,8 +1,6 @@
 """Lists and watches keys by prefix: ``/v1/kv`` and ``/v1/watch``."""
 
-import asyncio
-from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from typing import Final
 from urllib.parse import urlencode
@@ -10,13 +8,13 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from kvorum import Compacted, FutureRevision, InvalidRequest, Item
-from kvorum._core.results import RANGE
 from kvorum._operations import range_of
 from kvorum_proto.command_pb2 import Query
 from kvorum_proto.kv_pb2 import WatchCreate
-from kvorum_server.gateway.gateway import LocalNode
+from kvorum_server.gateway.backend import LocalNode
+from kvorum_server.gateway.limits import PAGE_BYTES
 from kvorum_server.gateway.open_streams import OpenStreams
-from kvorum_server.gateway.store import PAGE_BYTES, PAGES_PER_NODE, PageSource
+from kvorum_server.gateway.requests import DEFAULT_SECONDS
 from kvorum_server.gateway.subscription import (
     EventEncoder,
     Subscriber,
@@ -47,17 +45,10 @@ class Ranges:
         self._node = node
         self._streams = streams
         self._encoder = EventEncoder(encode_events)
-        self._page_slots = defaultdict[PageSource, asyncio.Semaphore](
-            partial(asyncio.Semaphore, PAGES_PER_NODE)
-        )
-        """Semaphores that limit how many pages of keys are read concurrently.
-
-        Stale reads have their own, so that they do not queue behind reads that wait for a leader.
-        """
 
     async def list_keys(self, call: RestCall) -> web.StreamResponse:
         """Respond with one page of the keys that have a prefix, and the URL of the next page."""
-        parameters, requester = call.parameters, call.requester
+        parameters, backend = call.parameters, call.backend
         prefix, after = parameters.key("prefix") or b"", parameters.key("after")
         limit = parameters.integer("limit", LIMIT_DEFAULT, LIMIT_MAX)
         keys_only = parameters.flag("keys_only")
@@ -68,9 +59,11 @@ class Ranges:
                 "the query parameter 'after' must start with the value of 'prefix'; "
                 "pass the last key of the previous page"
             )
-        with requester.limits.scans.hold(requester.connection, requester.identity):
+        with backend.count_scan():
             groups = (await call.client.caller.table("scan", None)).groups_of_range(start, end)
-            async with self._page_slots[groups, max_staleness is not None]:
+            source = (groups, max_staleness is not None)
+            own_slots, node_slots = backend.limits.page_slots(backend.connection, source)
+            async with own_slots, node_slots:
                 start = after + b"\0" if after else start
                 # An end of one zero byte means that the range has no end.
                 scan = call.client.scan(
@@ -101,11 +94,13 @@ class Ranges:
         raises the error that ends the watch, or is cancelled when the client disconnects.
         """
         serve = partial(self._watch, call)
-        await self._streams.run_endless(WATCH_PATH, call.caller, call.requester.identity, serve)
+        await self._streams.run_endless(
+            WATCH_PATH, call.backend.remote, call.backend.identity, serve
+        )
         raise AssertionError("a watch ends only with an error")
 
     async def _watch(self, call: RestCall) -> None:
-        parameters, requester, config = call.parameters, call.requester, self._node.config
+        parameters, backend, config = call.parameters, call.backend, self._node.config
         key, prefix = parameters.key("key"), parameters.key("prefix")
         if (key is None) == (prefix is None) or key == b"":
             raise InvalidRequest("a watch needs either ?key=KEY or ?prefix=PREFIX, but not both")
@@ -117,56 +112,34 @@ class Ranges:
             "from_revision"
         )
         sends_existing = parameters.flag("present") and not resume
-        hold = partial(requester.limits.watches.hold, requester.connection, requester.identity)
-        with hold():
+        with backend.count_watches():
             # The library validates the range and finds the start, but its watch is never started.
             watch = call.client.watch(key, prefix=prefix, from_revision=start)
             starts = await watch._find_start_revisions()
             if start:
                 await _check_history(call, watch._wanted, starts)
             table = await call.client.caller.table("watch", None)
-        watch._wanted.origin = requester.origin
 
         def subscribe(subscriber: Subscriber) -> Subscription:
-            subscription = Subscription(
-                subscriber,
-                watch._wanted,
-                starts,
-                encoder=self._encoder,
-                watches=self._node.watches,
-                remote=call.caller,
-                identity=requester.identity,
-                caller=call.client.caller,
-            )
+            subscription = backend.subscribe(watch._wanted, starts, self._encoder, subscriber)
             for position in subscription.positions if resume else ():
                 position.seen = resume[position.group][1]
             return subscription
 
-        with hold(len(starts)):
+        with backend.count_watches(len(starts)):
             call.exchange.start_events()
             if sends_existing:
-                await self._send_existing(call, watch._items_before(starts), tuple(sorted(starts)))
+                await backend.send_pages(
+                    watch._items_before(starts),
+                    (tuple(sorted(starts)), False),
+                    call.exchange,
+                    lambda page: call.exchange.post(encode_existing(page)),
+                )
             await WatchCall(EventOutput(call.exchange, table.group_of), subscribe).run(
                 config.watch_progress_interval_ms / 1000,
                 config.watch_silence_ms_max / 1000,
                 partial(has_current_replica, self._node.manager),
             )
-
-    async def _send_existing(
-        self, call: RestCall, pages: AsyncIterator[Iterable[Item]], groups: tuple[int, ...]
-    ) -> None:
-        """Send the items in `pages` as ``put`` events, only as fast as the client reads them."""
-        while True:
-            await call.exchange.wait_for_capacity(PAGE_BYTES)
-            async with self._page_slots[groups, False]:
-                if not call.exchange.can_send(PAGE_BYTES):
-                    continue
-                page = await anext(pages, None)
-            if page is None:
-                return
-            assert isinstance(page, list)
-            call.exchange.post(encode_existing(page))
-            page.clear()  # the suspended scan still refers to the list
 
 
 async def _first_page(scan: AsyncIterator[Item], limit: int) -> tuple[list[Item], bool]:
@@ -189,7 +162,6 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
     These errors must be found before the response starts, so that the HTTP status reports them.
     Otherwise a browser's EventSource would reconnect forever.
     """
-    caller = call.client.caller
     for group, revision in starts.items():
         query = Query()
         query.range.key, query.range.range_end = wanted.key, wanted.range_end
@@ -197,7 +169,7 @@ async def _check_history(call: RestCall, wanted: WatchCreate, starts: Mapping[in
         query.range.revision = max(revision - 1, 1)
         query.range.limit, query.range.keys_only = 1, True
         try:
-            await caller.query(caller.dispatcher.route(group), query, RANGE, None)
+            await call.backend.query(group, query, DEFAULT_SECONDS)
         except FutureRevision:
             pass
         except Compacted as error:

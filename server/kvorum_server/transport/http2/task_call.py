@@ -1,15 +1,12 @@
-"""Runs an ``async`` request handler for a gRPC call in its own asyncio task.
-
-The handler receives a ``TaskCall``, through which it reads and writes the call's messages.
-"""
+"""Serves a gRPC call with a coroutine, which reads and writes through a ``TaskCall``."""
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import NoReturn, TypeAlias
 
 from kvorum_proto.wire.stream import StreamBroken
-from kvorum_server.transport.http2.call import NEVER, STREAMING, Call
+from kvorum_server.transport.http2.call import NEVER, STREAMING, UNARY, Call
+from kvorum_server.transport.http2.stepper import Stepper
 from kvorum_server.transport.remote_caller import RemoteCaller
 from kvorum_server.transport.status import Aborted, Metadata, Status
 
@@ -62,15 +59,19 @@ class TaskCall:
     message arrives, and is cancelled if the call is cancelled.
 
     At most one request message is buffered for the coroutine. HTTP/2 flow control holds back
-    further messages until the coroutine has read that message.
+    further messages until the coroutine has read that message. If `is_stepped`, the coroutine runs
+    in a ``Stepper`` instead of a task.
     """
 
-    def __init__(self, call: Call, caller: RemoteCaller, serve: Serve, tasks: Tasks) -> None:
+    def __init__(
+        self, call: Call, caller: RemoteCaller, serve: Serve, tasks: Tasks, is_stepped: bool = False
+    ) -> None:
+        self._is_stepped = is_stepped
         self.call = call
         self.caller = caller
         self._serve = serve
         self._tasks = tasks
-        self._task: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | Stepper | None = None
         self._message: bytes | None = None
         self._has_ended = False
         """Whether the request has no further messages."""
@@ -96,8 +97,14 @@ class TaskCall:
             self._reader = asyncio.get_running_loop().create_future()
             await self._reader
         message = self._take(self._message)
-        self.call.resume_reading()
+        if self.call.kind == STREAMING:
+            self.call.resume_reading()
         return message
+
+    @property
+    def has_message(self) -> bool:
+        """Whether :meth:`read` would return a message without waiting."""
+        return self._message is not None
 
     def _take(self, message: bytes) -> bytes:
         self._message = None
@@ -130,6 +137,10 @@ class TaskCall:
             raise StreamBroken("cannot send the response: the stream is closed")
         self.call.send(message)
 
+    def respond(self, message: bytes, /) -> None:
+        """Send the only response `message`, and end the call."""
+        self.call.respond(message)
+
     @property
     def is_full(self) -> bool:
         """Whether too many response bytes are unsent, so that the handler should stop sending."""
@@ -139,7 +150,9 @@ class TaskCall:
         """Return whether a response message of `size` bytes can be queued now without exceeding the
         limits on unsent data.
         """
-        return self.call.can_send(size)
+        return (self._is_stepped and self.call.kind == UNARY and self.call.can_respond(size)) or (
+            self.call.can_send(size)
+        )
 
     async def wait_for_capacity(self, size: int) -> None:
         """Wait until the limits on unsent data allow this call to queue a response message of
@@ -187,9 +200,12 @@ class TaskCall:
             self.call.pause_reading()
         else:
             self._has_ended = True
-        self._continue_reading()
-        if len(message) > UNCOUNTED_MESSAGE_BYTES:
+        # The handler of a stepped unary call applies its own limit immediately.
+        is_admitted = self._is_stepped and self.call.kind == UNARY
+        if len(message) > UNCOUNTED_MESSAGE_BYTES and not is_admitted:
             self.call.pin(len(message))
+        if not self.call.is_over:
+            self._continue_reading()
 
     def half_closed(self) -> None:
         """Record that the client will send no more messages, so that :meth:`read` reports the end
@@ -208,14 +224,24 @@ class TaskCall:
             self._task.cancel()
 
     def _continue_reading(self) -> None:
-        if self._task is None:
+        if self._task is not None:
+            _wake(self._reader)
+        elif self._is_stepped:
+            self._task = stepper = Stepper(self._run(), self._failed)
+            stepper.step()
+        else:
             self._task = self._tasks.start(self.call, self._run())
-        _wake(self._reader)
+
+    def _failed(self, error: Exception) -> None:
+        self._tasks.failed(self.call, error)
 
     async def _run(self) -> None:
-        with contextlib.suppress(Aborted, StreamBroken):
+        try:  # noqa: SIM105 - a context manager costs a microsecond per call
             await self._serve(self)
-        self.call.finish(Status.OK)
+        except (Aborted, StreamBroken):
+            pass
+        if not self.call.is_over:
+            self.call.finish(Status.OK)
 
 
 def _wake(waiter: "asyncio.Future[None] | None") -> None:

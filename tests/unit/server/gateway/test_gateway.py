@@ -5,6 +5,7 @@ import contextlib
 import random
 import re
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from kvorum_proto.wire.stream import dial
 from kvorum_server.auth.tokens import Identity
 from kvorum_server.config import Config
 from kvorum_server.gateway.limits import Limits
+from kvorum_server.gateway.local_requests import LocalRequests
 from kvorum_server.gateway.node_client import NodeClient
 from kvorum_server.gateway.statuses import (
     STATUS_BY_CODE,
@@ -31,6 +33,7 @@ from kvorum_server.gateway.statuses import (
 from kvorum_server.gateway.user_clients import USERS_MAX, UserClients, key_of
 from kvorum_server.node.node import Node
 from kvorum_server.transport.status import Status
+from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import UNREACHABLE, eventually
 from tests.kit.local_node import local_node
 
@@ -218,11 +221,15 @@ def test_user_limit_applies_across_credentials_and_connections() -> None:
             pass
 
 
-def new_client(user: Identity | None) -> NodeClient:
-    return NodeClient(UNREACHABLE, dial, user, random.Random(1))
+@pytest.fixture
+async def new_client(tmp_path):
+    async with local_node(tmp_path, has_cluster=False) as node:
+        open_local = partial(LocalRequests, node.core.manager, node.core.sessions, ANONYMOUS_CALLER)
+        yield lambda user: NodeClient(UNREACHABLE, dial, user, random.Random(1), open_local)
 
 
 async def test_gateway_client_ignores_environment_variables(
+    new_client,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("KVORUM_TLS_CA", "/of/the/node")
@@ -233,7 +240,7 @@ async def test_gateway_client_ignores_environment_variables(
             await kv.get("a", timeout=0.1)
 
 
-async def test_user_keeps_its_client_after_a_password_change() -> None:
+async def test_user_keeps_its_client_after_a_password_change(new_client) -> None:
     clients, changed = UserClients(new_client), Identity(1, "dan", password_version=6)
     with clients.using(Identity(1, "dan", password_version=5)) as first:
         assert clients.get(key_of(changed), changed) is first
@@ -241,7 +248,7 @@ async def test_user_keeps_its_client_after_a_password_change() -> None:
     await clients.close()
 
 
-async def test_only_idle_clients_are_closed_for_new_users() -> None:
+async def test_only_idle_clients_are_closed_for_new_users(new_client) -> None:
     clients = UserClients(new_client)
     users = [Identity(number, f"user {number}") for number in range(1, USERS_MAX + 2)]
     with clients.using(users[0]) as busy:

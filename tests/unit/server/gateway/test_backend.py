@@ -18,10 +18,10 @@ from kvorum_proto.kv_pb2 import ClientFrame, ClientHello, ServerFrame
 from kvorum_proto.wire.stream import StreamBroken
 from kvorum_server.config import Config
 from kvorum_server.events import Queried
-from kvorum_server.gateway.direct_calls import TXN_RESULT_BYTES_MAX
 from kvorum_server.gateway.local_requests import WAIT_SECONDS_MAX
 from kvorum_server.gateway.local_stream import LocalStream
 from kvorum_server.gateway.requests import parse
+from kvorum_server.gateway.store import TXN_RESULT_BYTES_MAX
 from kvorum_server.node.node import Node
 from tests.kit.access import ANONYMOUS_CALLER
 from tests.kit.cluster import eventually
@@ -56,7 +56,7 @@ async def serving(directory: Path, **options: Any) -> AsyncIterator[Store]:
         yield Store(node, channel)
 
 
-async def test_get_at_the_leader_needs_no_client_and_returns_values_of_any_size(
+async def test_get_at_the_leader_needs_no_connection_and_returns_values_of_any_size(
     tmp_path: Path,
 ) -> None:
     sizes = (0, 100, 200, 20_000, 1_000_000)
@@ -68,7 +68,7 @@ async def test_get_at_the_leader_needs_no_client_and_returns_values_of_any_size(
             assert (await store.get(b"%d" % size)).item.value == bytes(size)
             assert (await store.get(b"%d" % size, max_staleness_ms=0)).item.value == bytes(size)
         assert not (await store.get(b"missing")).HasField("item")
-        assert not store.node.gateway._clients._clients
+        assert store.node.gateway._clients.get(None, None).caller.dispatcher.table is None
 
 
 async def test_rejected_local_get_reports_the_error_of_the_client_library(tmp_path: Path) -> None:
@@ -82,7 +82,7 @@ async def test_rejected_local_get_reports_the_error_of_the_client_library(tmp_pa
             call = store.get(b"k", revision=revision)
             assert await call.code() is grpc.StatusCode.OUT_OF_RANGE
             assert (await call.trailing_metadata())["kvorum-error"] == code
-        assert store.node.gateway._limits._calls.requests == 0
+        assert store.node.gateway._shared.limits._calls.requests == 0
 
 
 async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
@@ -90,7 +90,7 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
     async with serving(tmp_path) as store:
         await store.put(b"k", b"v")
         sessions, post = store.node.core.sessions, store.node.core.post
-        reads, dropped = store.node.gateway._local, []
+        reads, dropped = store.node.gateway._clients.get(None, None).local, []
 
         def drop_local_queries(event: Any) -> None:
             is_local = isinstance(event, Queried) and event.connection == reads._stream
@@ -102,7 +102,7 @@ async def test_unanswered_local_get_is_forwarded(tmp_path: Path) -> None:
         assert (await store.get(b"k")).item.value == b"v"
         assert len(dropped) == 1
         assert loop.time() - began_at >= WAIT_SECONDS_MAX
-        assert not reads._pending
+        assert not reads.pending
 
 
 async def test_write_whose_local_result_is_lost_is_forwarded_and_applied_once(
@@ -112,7 +112,9 @@ async def test_write_whose_local_result_is_lost_is_forwarded_and_applied_once(
     async with serving(tmp_path) as store:
         assert (await store.call(increment, wire.IncrementResult)).value == 1  # opens the session
         lost: list[Any] = []
-        store.node.core.sessions._subscribers[store.node.gateway._local._stream] = lost.append
+        store.node.core.sessions._subscribers[
+            store.node.gateway._clients.get(None, None).local._stream
+        ] = lost.append
         assert (await store.call(increment, wire.IncrementResult)).value == 2
         assert len(lost) == 1
         client = store.node.gateway._clients.get(None, None)
@@ -153,7 +155,7 @@ async def test_txn_completes_reads_that_exceed_a_page(tmp_path: Path) -> None:
         reads = [wire.Operation(range=wire.Range(key=key)) for key in (b"a", b"b")]
         response = await store.call(api.TxnRequest(success=reads), wire.TxnResult)
         assert [result.range.items[0].value for result in response.results] == [value, value]
-        assert store.node.gateway._limits._calls.requests == 0
+        assert store.node.gateway._shared.limits._calls.requests == 0
 
 
 async def test_local_stream_counts_as_a_client_until_it_is_closed(tmp_path: Path) -> None:

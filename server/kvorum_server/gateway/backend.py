@@ -1,0 +1,318 @@
+"""The way from an API handler to the cluster.
+
+``kvorum.v1.Store``, etcd's gRPC and JSON APIs, REST and the dashboard convert their requests and
+call a ``Backend``. It applies the node's limits, adds the caller's identity and origin, and uses
+the local replica where it can (see ``local_requests``).
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from typing import Any, Final, Protocol
+
+from kvorum import Item, KvorumError
+from kvorum._core.call import CommandCall, QueryCall, Request
+from kvorum._core.results import Decoder
+from kvorum._core.route import Route
+from kvorum._core.routing import RoutingTable
+from kvorum._errors import from_wire
+from kvorum._io.caller import Caller
+from kvorum_proto import command_pb2 as wire
+from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
+from kvorum_server.auth.tokens import Identity
+from kvorum_server.clients.client_streams import ClientStreams
+from kvorum_server.clients.request_streams import RequestStreams
+from kvorum_server.clients.watch_streams import WatchStreams
+from kvorum_server.config import Config
+from kvorum_server.events import Event
+from kvorum_server.gateway.limits import PAGE_BYTES, Limits, PageSource
+from kvorum_server.gateway.local_requests import STALE
+from kvorum_server.gateway.node_client import NodeClient
+from kvorum_server.gateway.origin import on_behalf_of
+from kvorum_server.gateway.requests import DEFAULT_SECONDS
+from kvorum_server.gateway.subscription import EventEncoder, Subscriber, Subscription
+from kvorum_server.gateway.user_clients import UserClients, key_of
+from kvorum_server.multigroup.replica_manager import ReplicaManager
+from kvorum_server.transport.call_guard import CallGuard
+from kvorum_server.transport.http2.stepper import Pending
+from kvorum_server.transport.remote_caller import RemoteCaller
+
+CANCELLED_SECONDS: Final = 2.0
+"""How long a cancelled call waits for its response, and so counts as in flight."""
+
+WHOLE_RESULT: Final[dict[str, Decoder[wire.Result]]] = {
+    field.name: Decoder(field.name, lambda result: result)
+    for field in wire.Result.DESCRIPTOR.fields
+}
+
+
+class LocalNode(Protocol):
+    """The parts of ``NodeCore`` that the APIs use."""
+
+    config: Config
+    manager: ReplicaManager
+    clients: ClientStreams
+    sessions: RequestStreams
+    watches: WatchStreams
+
+    def post(self, event: Event, /) -> None:
+        """Queue `event` for the node's next turn."""
+        ...
+
+
+class Sink(Protocol):
+    """A response stream with flow control."""
+
+    def can_send(self, size: int) -> bool:
+        """Return whether a message of `size` bytes may be queued now."""
+        ...
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until a message of `size` bytes may be queued."""
+        ...
+
+
+class ClusterRequest(Pending):
+    """A query or command in flight. It is the ``Promise`` of its call."""
+
+    def __init__(self, caller: Caller) -> None:
+        super().__init__()
+        self._caller = caller
+        self.call: Request | None = None
+        self.is_local = False
+        self._outcome: Any = None
+
+    def done(self) -> bool:
+        """Return whether the result is no longer needed."""
+        return self.is_done
+
+    def set_result(self, outcome: Any, /) -> None:
+        """Complete the request with a ``Result``."""
+        self.call, self._outcome = None, outcome
+        self.complete()
+
+    def set_exception(self, error: KvorumError, /) -> None:
+        """Complete the request with `error`."""
+        self.set_result(error)
+
+    def take(self) -> wire.Result:
+        """Return the result of the completed request, or raise its error."""
+        outcome, self._outcome = self._outcome, None
+        if isinstance(outcome, KvorumError):
+            raise outcome
+        result: wire.Result = outcome
+        return result
+
+    def abandon(self) -> bool:
+        """Stop retrying. A request that was sent keeps its call counted as in flight, so that
+        cancelling calls is not a way around the limit.
+        """
+        call = self.call
+        if call is None:
+            return True
+        if self.is_local or call.carriers:
+            now = asyncio.get_running_loop().time()
+            call.deadline = min(call.deadline, now + CANCELLED_SECONDS)
+            return False
+        self._caller.dispatcher.give_up(call)
+        self.call, self.is_done = None, True
+        return True
+
+
+class Shared:
+    """The objects that all backends of a node share."""
+
+    def __init__(self, node: LocalNode, guard: CallGuard, clients: UserClients) -> None:
+        self.node = node
+        self.guard = guard
+        self.clients = clients
+        self.limits = Limits(node.config)
+        self.loop = asyncio.get_running_loop()
+        self._table: RoutingTable | None = None
+
+    def table(self) -> RoutingTable | None:
+        """Return the partition table, or None before the node has joined a cluster."""
+        if self._table is None and (table := self.node.clients.hello().table).partitions:
+            self._table = RoutingTable(table)
+        return self._table
+
+
+class Backend:
+    """Serves the calls of one user on one connection. `origin` names `remote` in the audit log."""
+
+    def __init__(
+        self, shared: Shared, remote: RemoteCaller, identity: Identity | None, origin: str
+    ) -> None:
+        self._shared = shared
+        self._manager = shared.node.manager
+        self._user = key_of(identity)
+        self.remote = remote
+        self.connection = remote.address
+        self.identity = identity
+        self.origin = origin
+        self.limits = shared.limits
+        self.config = shared.node.config
+
+    def as_user(self, identity: Identity) -> "Backend":
+        """Return a backend for the same connection with the permissions of `identity`."""
+        return Backend(self._shared, self.remote, identity, self.origin)
+
+    @property
+    def level(self) -> int:
+        """The cluster's feature level, as far as this node knows."""
+        return self._manager.directory.level
+
+    def check_credentials(self, method: str) -> None:
+        """Raise a KvorumError if the caller may no longer use `method`.
+
+        Call this after waiting for the caller, because requests are forwarded without its token.
+        """
+        error = self._shared.guard.authorize(method, self.remote, True)
+        if error is not None:
+            raise from_wire(error)
+
+    # --- Requests ---
+
+    def client(self) -> NodeClient:
+        """Return the user's client. It may be closed while idle, except inside :meth:`embedded`."""
+        return self._shared.clients.get(self._user, self.identity)
+
+    @contextlib.contextmanager
+    def embedded(self) -> Iterator[NodeClient]:
+        """Yield the user's client, and add the origin to the current task's requests."""
+        with self._shared.clients.using(self.identity) as client, on_behalf_of(self.origin):
+            yield client
+
+    def admitted(self, size_bytes: int) -> "Admission":
+        """Count a request as in flight during an ``async with`` block, or raise Busy."""
+        return Admission(self, size_bytes)
+
+    async def table(self, timeout: float | None) -> RoutingTable:
+        """Return the partition table."""
+        table = self._shared.table()
+        if table is None:
+            with self._shared.clients.using(self.identity) as client:
+                table = await client.caller.table("the call", timeout)
+        return table
+
+    def leader_route(self, group: int) -> Route | None:
+        """Return the route with the last term and revision that the leader of `group` has reported
+        to this user, or None if this node has its own replica.
+        """
+        if group in self._manager.replicas:
+            return None
+        return self.client().caller.dispatcher.route(group)
+
+    async def query(self, group: int, query: wire.Query, timeout: float) -> wire.Result:
+        """Run `query` in `group`, and return its result or raise a KvorumError."""
+        client, now = self.client(), self._shared.loop.time()
+        if self.origin:
+            query.origin = self.origin
+        route = client.caller.dispatcher.route(group, any_replica=query.consistency == STALE)
+        request, decoder = ClusterRequest(client.caller), WHOLE_RESULT[query.WhichOneof("query")]
+        request.call = call = QueryCall(route, query, decoder, request, now + timeout, timeout)
+        request.is_local = client.local.query(call, now)
+        await request
+        return request.take()
+
+    async def command(
+        self, group: int, batch: wire.CommandBatch, timeout: float, is_idempotent: bool = False
+    ) -> wire.Result:
+        """Apply the only command of `batch` in `group`, and return its result or raise a
+        KvorumError. Unless it `is_idempotent`, a session deduplicates its retries.
+        """
+        client, now, command = self.client(), self._shared.loop.time(), batch.submissions[0]
+        if self.origin:
+            command.origin = self.origin
+        route, arm = client.caller.dispatcher.route(group), command.WhichOneof("command")
+        request = ClusterRequest(client.caller)
+        call = CommandCall(route, batch, WHOLE_RESULT[arm], request, now + timeout, timeout)
+        if is_idempotent:
+            call.urgent = arm == "lease_keep_alive"
+            call.encode_alone(repeatable=True)
+        request.call = call
+        request.is_local = client.local.command(call, now)
+        await request
+        return request.take()
+
+    async def read_txn(self, group: int, batch: wire.CommandBatch, timeout: float) -> wire.Result:
+        """Run the read-only txn in `batch`, as a query if all nodes support that."""
+        if self.level < TXN_QUERY_LEVEL:
+            return await self.command(group, batch, timeout, True)
+        return await self.query(group, wire.Query(txn=batch.submissions[0].txn), timeout)
+
+    # --- Streams ---
+
+    async def send_pages(
+        self,
+        pages: AsyncIterator[Any],
+        source: PageSource,
+        sink: Sink,
+        post: Callable[[list[Item]], None],
+    ) -> None:
+        """Pass each page to `post`. A page is read only when `sink` has capacity for it, so that a
+        waiting call holds none.
+        """
+        own_slots, node_slots = self.limits.page_slots(self.connection, source)
+        while True:
+            await sink.wait_for_capacity(PAGE_BYTES)
+            async with own_slots, node_slots:
+                if sink.can_send(PAGE_BYTES):
+                    page = await anext(pages, None)
+                    if page is None:
+                        return
+                    post(page)
+                    page.clear()  # the suspended scan still refers to the list
+
+    def count_watches(self, count: int = 1) -> contextlib.AbstractContextManager[None]:
+        """Count `count` watches during a ``with`` block. Raise Busy above a limit."""
+        return self.limits.watches.hold(self.connection, self.limited_user(), count)
+
+    def count_scan(self) -> contextlib.AbstractContextManager[None]:
+        """Count a scan during a ``with`` block. Raise Busy above a limit."""
+        return self.limits.scans.hold(self.connection, self.limited_user())
+
+    def limited_user(self) -> Identity | None:
+        """Return the user to whom per-user limits apply, or None for an administrator."""
+        identity = self.identity
+        return (
+            None if identity is None or self._shared.guard.is_administrator(identity) else identity
+        )
+
+    def subscribe(
+        self,
+        wanted: WatchCreate,
+        starts: Mapping[int, int],
+        encoder: EventEncoder,
+        subscriber: Subscriber,
+        on_progress: Callable[[], None] | None = None,
+    ) -> Subscription:
+        """Return a detached subscription to `wanted`. Use it only inside :meth:`embedded`."""
+        wanted.origin = self.origin
+        return Subscription(
+            subscriber,
+            wanted,
+            starts,
+            encoder=encoder,
+            watches=self._shared.node.watches,
+            remote=self.remote,
+            identity=self.identity,
+            caller=self.client().caller,
+            on_progress=on_progress,
+        )
+
+
+class Admission:
+    """The context manager of :meth:`Backend.admitted`."""
+
+    def __init__(self, backend: Backend, size_bytes: int) -> None:
+        self._backend = backend
+        self._size_bytes = size_bytes
+
+    async def __aenter__(self) -> None:
+        backend = self._backend
+        await backend.limits.start_call(backend.connection, self._size_bytes, DEFAULT_SECONDS)
+
+    async def __aexit__(self, *_: object) -> None:
+        self._backend.limits.end_call(self._backend.connection)

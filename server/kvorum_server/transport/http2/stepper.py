@@ -1,0 +1,102 @@
+"""Runs a coroutine without an asyncio task, which would cost a tenth of a short call.
+
+A stepped coroutine starts immediately, and resumes as soon as the ``Pending`` that it awaits is
+complete. It may also await futures. It has no current task and no context of its own, so it must
+not use ``asyncio.timeout`` or set context variables.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, Final
+
+_steppers: Final[list["Stepper"]] = []
+"""The steppers whose coroutines are running, innermost last."""
+
+
+class Pending:
+    """An operation that a stepped coroutine or a task can await."""
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self.stepper: Stepper | None = None
+        self._future: asyncio.Future[None] | None = None
+
+    def complete(self) -> None:
+        """Resume the coroutine that awaits this operation."""
+        self.is_done = True
+        stepper, self.stepper = self.stepper, None
+        if stepper is not None:
+            stepper.step()
+        elif self._future is not None and not self._future.done():
+            self._future.set_result(None)
+
+    def abandon(self) -> bool:
+        """Try to stop the operation. Return False if it will still complete soon."""
+        return True
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self.is_done:
+            return
+        if _steppers:
+            yield self
+            return
+        self._future = asyncio.get_running_loop().create_future()
+        try:
+            yield from self._future.__await__()
+        except asyncio.CancelledError:
+            self.abandon()
+            raise
+
+
+class Stepper:
+    """Runs the coroutine `work`. `failed` receives any exception that it raises."""
+
+    def __init__(
+        self, work: Coroutine[Any, None, None], failed: Callable[[Exception], None]
+    ) -> None:
+        self._work = work
+        self._failed: Callable[[Exception], None] | None = failed
+        """None once the coroutine has ended, which also breaks the cycle with its call."""
+        self._awaited: Any = None
+        self._must_cancel = False
+
+    def step(self, _: object = None) -> None:
+        """Run the coroutine until it waits or ends."""
+        self._awaited = None
+        _steppers.append(self)
+        try:
+            if self._must_cancel:
+                self._must_cancel = False
+                awaited = self._work.throw(asyncio.CancelledError())
+            else:
+                awaited = self._work.send(None)
+        except (StopIteration, asyncio.CancelledError):
+            self._failed = None
+            return
+        except Exception as error:  # noqa: BLE001 - reported, like the exception of a task
+            failed, self._failed = self._failed, None
+            assert failed is not None, "a coroutine ends once"
+            failed(error)
+            return
+        finally:
+            _steppers.pop()
+        self._awaited = awaited
+        if isinstance(awaited, Pending):
+            awaited.stepper = self
+        elif awaited is None:
+            asyncio.get_running_loop().call_soon(self.step)
+        else:
+            awaited._asyncio_future_blocking = False
+            awaited.add_done_callback(self.step)
+        if self._must_cancel:
+            self.cancel()
+
+    def cancel(self) -> None:
+        """Raise CancelledError in the coroutine, once the operation that it awaits has stopped."""
+        self._must_cancel = True
+        awaited = self._awaited
+        if isinstance(awaited, Pending):
+            if awaited.abandon():
+                awaited.complete()
+        elif awaited is not None:
+            awaited.cancel()
