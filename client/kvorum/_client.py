@@ -92,6 +92,9 @@ class AsyncClient(
         balancing: How to choose a node for watches and for reads with `max_staleness`. `"sticky"`
             uses one node until it fails, `"round_robin"` uses all in turn, and `"least_loaded"`
             uses the one with the fewest pending requests from this client.
+        follower_reads: If true, `balancing` also chooses the node for linearizable reads of keys.
+            A follower obtains a read index from the leader and reads its own replica, so the
+            results are as current as the leader's. Followers do this from feature level 6 on.
         transport: `"frames"` (kvorum's own protocol over TCP) or `"grpc"`. gRPC is slower and is
             meant for networks that allow only HTTP/2. It requires `pip install 'kvorum[grpc]'`.
         tls: A `TLS` object, the path of the cluster's CA certificate, or True for the system's CAs.
@@ -130,6 +133,7 @@ class AsyncClient(
         cluster_id: bytes | str | None = None,
         sessions: bool = True,
         balancing: Balancing = "sticky",
+        follower_reads: bool = False,
         transport: Transport = "frames",
         tls: Security = None,
         user: str | None = None,
@@ -161,6 +165,7 @@ class AsyncClient(
                 login_of(user, password, token, self._variables, password_file),
             ),
         )
+        caller.follower_reads = follower_reads
         if tracing:
             caller.span_target = SpanTarget.of(parsed, caller.name_prefix)
         super().__init__(caller)

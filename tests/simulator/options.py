@@ -154,6 +154,8 @@ class Options:
     """The fraction of operations that are reads. Every third client only reads."""
     stale: float
     """The fraction of reads that may be stale."""
+    follower_reads: bool = False
+    """Whether clients send linearizable reads to any replica."""
     timeout: int
     give_up: float
     without_session: float
@@ -258,6 +260,7 @@ def draw_options(seed: int) -> Options:
     # The label is part of the random seed. Changing it would change every run.
     options = _with_auth_toggling(options, Draw(random.Random(f"rights {seed}")))
     options = _with_initial_level(options, Draw(random.Random(f"initial level {seed}")))
+    options = replace(options, follower_reads=random.Random(f"followers {seed}").random() < 0.5)
     return (
         with_large_values(options) if random.Random(f"values {seed}").random() < 0.15 else options
     )

@@ -90,6 +90,11 @@ def slow_decisions(options: Options) -> Options:
     )
 
 
+def follower_reads(options: Options) -> Options:
+    """Send linearizable reads to any replica, at a feature level that lets followers serve them."""
+    return replace(options, follower_reads=True, config=replace(options.config, initial_level=0))
+
+
 def isolated_leaders(options: Options) -> Options:
     """Repeatedly isolate the leader so that only readers can reach it."""
     return replace(
@@ -575,6 +580,7 @@ PROFILES = (
     slow_responses,
     slow_commit_points,
     slow_decisions,
+    follower_reads,
     isolated_leaders,
     lingering_leaders,
     slow_first_commits,

@@ -102,7 +102,7 @@ class Dispatcher:
     def route(self, group: int, *, any_replica: bool = False) -> Route:
         """Return the `Route` that queues requests for `group`, creating it if necessary.
 
-        With `any_replica`, return the group's separate route for stale reads.
+        With `any_replica`, return the group's separate route for reads that need no leader.
         """
         key = (group, any_replica)
         route = self._routes.get(key)
@@ -497,6 +497,8 @@ class Dispatcher:
         match error.code:
             case wire.NOT_LEADER | wire.UNAVAILABLE | wire.WRONG_GROUP | wire.UNCERTAIN:
                 self.directory.redirect(route, link, error, now)
+                if _is_follower_read(call) and not call.queued:
+                    call.route = self.route(route.group)  # leave the read to the leader
                 return self._rejected_by_node(call, link, error)
             case wire.BUSY if call.attempts and route.silent(now, SILENCE_SECONDS):
                 # A node with a stuck disk fills up and returns only BUSY, while other nodes could
@@ -511,7 +513,7 @@ class Dispatcher:
             case wire.FUTURE_REVISION if _is_optimistic(call):
                 # A new leader has not yet applied all entries of its predecessor.
                 self._retries.add(call, error, now)
-            case wire.FUTURE_REVISION if route.any_replica:
+            case wire.FUTURE_REVISION if route.any_replica and not _is_follower_read(call):
                 self.directory.redirect(route, link, error, now)
                 self._retries.add(call, error, now)
             case wire.LOCKED if call.waits_for_locks and not call.promise.done():
@@ -622,6 +624,10 @@ def _is_session_full(call: Request, error: wire.Error) -> bool:
     """
     phrases = ("session_bytes_max", "stores too many bytes")  # the second is from release 0.2.0
     return any(phrase in error.message for phrase in phrases) and not call.promise.done()
+
+
+def _is_follower_read(call: Request) -> bool:
+    return not isinstance(call, CommandCall) and call.query.any_replica
 
 
 def _is_optimistic(call: Request) -> bool:

@@ -112,6 +112,8 @@ class Namespace:
                 sent.get.key = self.key(sent.get.key)
             case "range":
                 self._send_range(sent.range)
+            case "txn":
+                self._send_txn(sent.txn)
             case "validate":
                 self._send_part(sent.validate.part)
             case "reserve":
@@ -140,12 +142,15 @@ class Namespace:
             case "increment":
                 step.increment.key = self.key(step.increment.key)
             case "txn":
-                for compare in step.txn.compares:
-                    self._send_range(compare)
-                self._send_operations(step.txn.success)
-                self._send_operations(step.txn.failure)
+                self._send_txn(step.txn)
             case _:
                 pass
+
+    def _send_txn(self, txn: wire.Txn) -> None:
+        for compare in txn.compares:
+            self._send_range(compare)
+        self._send_operations(txn.success)
+        self._send_operations(txn.failure)
 
     def _send_operations(self, operations: Iterable[wire.Operation]) -> None:
         for operation in operations:

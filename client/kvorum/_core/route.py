@@ -7,9 +7,9 @@ client tries the nodes in round-robin order, one every 10 to 20 ms, and less oft
 outage.
 
 A group's writes and linearizable reads share a route, because both need the leader. Stale reads
-have a separate route, on which any replica is trusted. With load balancing (see `balancing`), that
-route uses all healthy replicas instead of a single target. If no replica is healthy, it falls back
-to trying one target at a time.
+and follower reads have a separate route, on which any replica is trusted. With load balancing (see
+`balancing`), that route uses all healthy replicas instead of a single target. If no replica is
+healthy, it falls back to trying one target at a time.
 """
 
 from collections import deque

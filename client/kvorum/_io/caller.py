@@ -57,6 +57,8 @@ class Caller:
     """The prefix that is added to the names of locks, queues and similar objects. It is the
     client's namespace, or empty if the client has none.
     """
+    follower_reads = False
+    """Whether linearizable reads of keys are sent to any replica."""
     span_target: SpanTarget | None = None
     """The name and attributes that identify the cluster in this client's OpenTelemetry spans, or
     None if tracing is disabled.
@@ -202,6 +204,10 @@ class Caller:
         """Queue a query. It is sent by the end of this event loop iteration."""
         pump, timeout = self.connections.pump(), self.seconds(timeout)
         future: asyncio.Future[T] = pump.loop.create_future()
+        if self.follower_reads and _suits_follower(query):
+            route, shared = self.dispatcher.route(route.group, any_replica=True), query
+            query = Query(any_replica=True)
+            query.MergeFrom(shared)
         call = QueryCall(route, query, decoder, future, pump.loop.time() + timeout, timeout)
         pump.flush_soon()
         self.dispatcher.submit(call)
@@ -369,3 +375,8 @@ def ignore_error(future: "asyncio.Future[Any]") -> None:
     """Retrieve the error of an unawaited future, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
+
+
+def _suits_follower(query: Query) -> bool:
+    is_of_keys = query.WhichOneof("query") in ("get", "range", "txn")
+    return is_of_keys and query.consistency == Query.LINEARIZABLE

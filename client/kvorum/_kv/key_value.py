@@ -60,6 +60,7 @@ from kvorum._types import (
 from kvorum_proto import command_pb2 as wire
 from kvorum_proto.command_pb2 import CommandBatch, Query
 from kvorum_proto.kv_pb2 import WatchCreate
+from kvorum_proto.wire.txns import TXN_QUERY_LEVEL, is_read_only
 
 _OPEN_RANGE_WARNING = (
     "delete_range(KEY) deletes every key from KEY on; pass prefix= for the keys below it, or "
@@ -431,23 +432,26 @@ class KeyValue:
         """
         txn = Txn(when=tuple(when), then=tuple(then), otherwise=tuple(otherwise))
         batch = CommandBatch()
-        submission = batch.submissions.add()
-        submission.txn.SetInParent()
-        write_txn(submission.txn, txn)
+        sent = batch.submissions.add().txn
+        sent.SetInParent()
+        write_txn(sent, txn)
         table = await self._caller.table("txn", timeout)
-        group = table.group_of_txn(submission.txn)
+        group = table.group_of_txn(sent)
         await grant_all(group, txn)
         route = self._caller.dispatcher.route(group)
         deadline = asyncio.get_running_loop().time() + self._caller.seconds(timeout)
         try:
-            response = await self._caller.command(route, batch, TXN, timeout)
+            if self._caller.dispatcher.directory.level >= TXN_QUERY_LEVEL and is_read_only(sent):
+                response = await self._caller.query(route, Query(txn=sent), TXN, timeout)
+            else:
+                response = await self._caller.command(route, batch, TXN, timeout)
         except LimitExceeded as error:
             if not any(option in str(error) for option in TXN_ONLY_LIMITS):
                 raise
             raise LimitExceeded(
                 f"{error}; for a txn of this size, use kv.transaction() instead of kv.txn()"
             ) from None
-        await complete_reads(self._caller, route, submission.txn, response, deadline=deadline)
+        await complete_reads(self._caller, route, sent, response, deadline=deadline)
         return txn_result(response, txn)
 
     # --- Reading ---

@@ -292,6 +292,13 @@ class Client:
     def _flush(self) -> None:
         requests = [request for request in self.outgoing if request.number in self.requests]
         self.outgoing = []
+        if self.context.options.follower_reads:
+            reads = [one for one in requests if one.submission is None and one.attempts == 1]
+            requests = [one for one in requests if one not in reads]
+            self._send_frame(self._any_node(), reads)
+        self._send_frame(self.target, requests)
+
+    def _send_frame(self, target: int, requests: list[Request]) -> None:
         # Every frame has a hello, because any of them may arrive first.
         frame = kv_pb2.ClientFrame(hello=kv_pb2.ClientHello(wire_version=WIRE_VERSION))
         repeatable = True
@@ -317,11 +324,12 @@ class Client:
             frame.inquiries.append(inquiry)
         if requests:
             data = frame.SerializeToString()
-            self.context.network.send(self.endpoint, self.target, data, repeatable=repeatable)
+            self.context.network.send(self.endpoint, target, data, repeatable=repeatable)
 
     def _query(self, request: Request) -> command_pb2.Query:
         assert isinstance(request.operation, Get | Scan)
         query = query_of(request.operation)
+        query.any_replica = self.context.options.follower_reads
         if request.staleness is not None:
             query.consistency = command_pb2.Query.STALE
             query.staleness_ms_max = request.staleness // MILLISECOND

@@ -134,6 +134,7 @@ class Process:
         think_mean: int,
         clock_rate: float = 1.0,
         first_stream: int = 1,
+        follower_reads: bool = False,
     ) -> None:
         self.endpoint = endpoint
         self.nodes = nodes
@@ -149,6 +150,7 @@ class Process:
         self.failed = 0
         self.faults_stopped = False
         self.over = False
+        self._follower_reads = follower_reads
         self._program = program
         self._scheduler = scheduler
         self._network = network
@@ -330,6 +332,9 @@ class Process:
         """Return a client that knows a random subset of the cluster's addresses."""
         addresses = list(self.nodes)
         known = self.generator.sample(addresses, self.generator.randrange(1, len(addresses) + 1))
+        if self._follower_reads:
+            balancing = self.generator.choice(("sticky", "round_robin", "least_loaded"))
+            options = {"follower_reads": True, "balancing": balancing} | options
         return ProcessClient(self, known, **options)
 
     def connect(self, address: str, method: str) -> ProcessStream:

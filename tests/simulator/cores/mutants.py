@@ -16,7 +16,7 @@ from tests.simulator.cores import options
 from tests.simulator.cores.options import Profile, as_drawn
 from tests.simulator.cores.run import Report, run_cores
 from tests.simulator.mutants import consensus as core
-from tests.simulator.mutants import membership, paxos
+from tests.simulator.mutants import follower_reads, membership, paxos
 from tests.simulator.mutants.planted import HINTS, Planted, seeds_from
 
 SEEDS_MAX = 1000
@@ -58,6 +58,19 @@ MUTANTS = (
     CoreMutant(core.install_snapshot_as_leader, "kvorum 0.1.0", profile=options.late_flushes),
     CoreMutant(core.reject_entry_needed_for_commit, "kvorum 0.1.0", profile=options.long_logs),
     CoreMutant(core.skip_needed_full_follower, "kvorum 0.1.0", profile=options.full_disks),
+    CoreMutant(follower_reads.share_earlier_read_index, "Raft thesis, 6.4", profile=options.reads),
+    CoreMutant(follower_reads.reuse_read_index_ids, "etcd#20418", profile=options.late_responses),
+    CoreMutant(
+        follower_reads.send_read_index_before_own_commit, "etcd#7331", profile=options.reads
+    ),
+    CoreMutant(
+        follower_reads.send_read_index_without_quorum,
+        "Raft thesis, 6.4",
+        profile=options.split_readers,
+    ),
+    CoreMutant(
+        follower_reads.commit_to_unmatched_read_index, "Raft paper, 5.3", profile=options.reads
+    ),
     CoreMutant(membership.skip_joint_consensus, "raft-dev 2015, NuRaft#67"),
     CoreMutant(membership.learners_count, "Raft thesis, 4.2.1"),
     CoreMutant(membership.reuse_replica_ids, "etcd#20995", profile=options.changing_members),

@@ -135,6 +135,25 @@ def short_terms(options: Options) -> Options:
     )
 
 
+def reads(options: Options) -> Options:
+    """Read often, while leaders change and replicas have conflicting entries."""
+    options = short_terms(options)
+    return _only(options, read=20, isolate=3, campaign=3, heal=1, work=1, lose=3)
+
+
+def late_responses(options: Options) -> Options:
+    """Restart followers within one term, and deliver messages from before the restart."""
+    weight = _only(options, read=10, tick=8, work=2, delay=10, arrive_late=3, crash=3, restart=20)
+    return replace(weight, machines=3, voters=3, wanted=3, write_quorum=0, steps=800)
+
+
+def split_readers(options: Options) -> Options:
+    """Leave a leader of five voters with a minority, while the others elect a new one."""
+    config = replace(options.config, election_ticks_min=3, election_ticks_max=30)
+    weight = _only(options, read=15, tick=5, partition=3, campaign=4, heal=1)
+    return replace(weight, machines=5, voters=5, wanted=5, config=config, batch_size=5, steps=400)
+
+
 def growing_groups(options: Options) -> Options:
     """Grow from three voters to five, and let lagging replicas campaign afterwards."""
     config = replace(

@@ -17,6 +17,7 @@ import pytest
 from tests.simulator import profiles
 from tests.simulator.mutants import consensus as agreement
 from tests.simulator.mutants import (
+    follower_reads,
     gateway,
     leases,
     membership,
@@ -237,6 +238,12 @@ MUTANTS = (
         transactions.read_ignoring_locks,
         "design: transactions",
         profiles.slow_decisions,
+        scenario="news",
+    ),
+    Mutant(
+        follower_reads.follower_read_ignoring_locks,
+        "design: transactions",
+        together(profiles.slow_decisions, profiles.follower_reads),
         scenario="news",
     ),
     Mutant(

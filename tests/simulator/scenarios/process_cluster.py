@@ -63,6 +63,7 @@ class ProcessCluster:
             generator=generator,
             think_mean=think_mean,
             clock_rate=1.0 + generator.uniform(-drift, drift),
+            follower_reads=self.simulation.options.follower_reads,
         )
         self.processes.append(process)
         self.cluster.clients.append(process)

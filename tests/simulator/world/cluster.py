@@ -386,6 +386,7 @@ class Cluster:
             trace=self.trace,
             generator=generator,
             think_mean=self.options.think_mean,
+            follower_reads=self.options.follower_reads,
         )
 
     def start(self) -> None:

@@ -130,12 +130,14 @@ class Setup:
         self.dispatcher.submit(call)
         return outcome
 
-    def get(self, key: str = "k", *, stale: bool = False, timeout: float = 5.0) -> Outcome:
+    def get(
+        self, key: str = "k", *, stale: bool = False, follower: bool = False, timeout: float = 5.0
+    ) -> Outcome:
         """Start a get."""
         outcome = Outcome()
-        query = wire.Query()
+        query = wire.Query(any_replica=follower)
         query.get.key = key.encode()
-        route = self.dispatcher.route(GROUP, any_replica=stale)
+        route = self.dispatcher.route(GROUP, any_replica=stale or follower)
         call = QueryCall(route, query, GET, outcome, self.now + timeout, timeout)
         self.dispatcher.submit(call)
         return outcome

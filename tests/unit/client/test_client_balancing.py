@@ -214,3 +214,24 @@ def test_retry_queue_yields_due_calls_and_skips_completed_ones() -> None:
     assert retries.next_at() == pytest.approx(10.15)
     assert list(retries.due(10.2)) == [calls[1]]
     assert list(retries.due(11.0)) == [calls[0]]
+
+
+def test_follower_read_that_is_rejected_goes_to_the_leader() -> None:
+    setup = connected("round_robin")
+    outcomes = [setup.get(follower=True) for _ in NODES]
+    for request in setup.flush():
+        is_leader = request.address == setup.leader
+        setup.answer(request, FOUND if is_leader else error_result(wire.NOT_LEADER))
+    retries = setup.flush()
+    assert requests_per_node(retries) == {setup.leader: 2}
+    for request in retries:
+        setup.answer(request, error_result(wire.FUTURE_REVISION))
+    assert all(outcome.done() for outcome in outcomes)
+
+
+def test_follower_read_of_future_revision_fails_immediately() -> None:
+    setup = connected("round_robin")
+    outcome = setup.get(follower=True)
+    (request,) = setup.flush()
+    setup.answer(request, error_result(wire.FUTURE_REVISION))
+    assert outcome.error is not None

@@ -457,6 +457,8 @@ def test_query_and_watch_authorization_matches_model(
     key, end = keys
     scans = TransactionPart()
     scans.scans.add(key=key, range_end=end)
+    reading = Query(txn={"failure": [Operation(range=Range(key=key, range_end=end))]})
+    assert (not authorize_query(permitted, reading, lease_keys)) == allowed
     assert (
         not authorize_query(permitted, Query(range=Range(key=key, range_end=end)), lease_keys)
     ) == (allowed)
