@@ -55,6 +55,22 @@ def values(result: TxnResult) -> list[bytes]:
     return [one.value for one in result.results if isinstance(one, Item)]
 
 
+async def test_follower_reads_see_each_write_without_log_entries(cluster):
+    leader = await cluster.leader()
+    options = {"follower_reads": True, "balancing": "round_robin", "namespace": "n"}
+    async with AsyncClient(cluster.endpoints, **options) as kv:
+        for number in range(12):
+            value = b"%d" % number
+            await kv.put("k", value)
+            assert (await kv.get("k")).value == value
+            assert [item.value async for item in kv.scan()] == [value]
+        applied = await cluster.applied(leader)
+        for _ in range(30):
+            result = await kv.txn(when=[kv.version("k") == 12], then=[Get("k")])
+            assert [(item.key, item.value) for item in result.results] == [(b"k", value)]
+        assert await cluster.applied(leader) < applied + 30
+
+
 async def test_oversized_get_at_level_5_is_rejected_without_writing(level_5: Cluster) -> None:
     async with level_5.client() as kv, Caller(level_5.nodes[0]) as store:
         await kv.put_many({"a": A, "b": B})

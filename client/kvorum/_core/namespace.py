@@ -193,6 +193,8 @@ class Namespace:
                 self._strip_items([result.get.item])
             case "range":
                 self._strip_items(result.range.items)
+                for item in result.range.etcd_items.kvs:
+                    item.key = self._strip(item.key)
                 result.range.next_key = self._strip(result.range.next_key)
             case "txn":
                 for step in result.txn.results:
