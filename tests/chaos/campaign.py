@@ -17,6 +17,7 @@ from kvorum import KvorumError
 from tests.chaos.checks import CheckResult, check_histories
 from tests.chaos.clients import Progress, attempt
 from tests.chaos.cluster import ClientProcess, Nodes, Settings, running_nodes, start_clients
+from tests.chaos.etcd_clients import EtcdClients
 from tests.chaos.faults import ScheduledFault
 from tests.chaos.injector import FaultInjector, InjectedFault
 from tests.chaos.network import Network
@@ -56,6 +57,7 @@ class Evidence:
     leaderships: tuple[Leadership, ...]
     resident_bytes_max: dict[str, int]
     result: CheckResult
+    etcd_responses: int
     violations: tuple[str, ...]
 
     @property
@@ -90,6 +92,7 @@ async def run_campaign(
         begin_ns = time.monotonic_ns()
         healed_ns = recovered_ns = begin_ns
         async with working_clients(network, client_hosts, nodes, directory, run.seed) as clients:
+            etcd = EtcdClients(nodes, run.seed)
             try:
                 await _watched(nodes, clients, injector.execute(run.schedule), report_progress)
                 healed_ns = time.monotonic_ns()
@@ -98,6 +101,7 @@ async def run_campaign(
                 violations.append(str(aborted))
             recovered_ns = time.monotonic_ns()
             await asyncio.gather(*(client.end() for client in clients))
+        etcd_violations = await etcd.finish()
         records = read(client.history for client in clients)
         report_progress(
             f"{len(records)} operations; reading the final state and checking the histories"
@@ -113,7 +117,7 @@ async def run_campaign(
         for name in nodes.names:
             await nodes.terminate(name)
         result = check_histories(records, final, ledger)
-        violations += [*result.violations, *nodes.violations, *nodes.errors()]
+        violations += [*result.violations, *etcd_violations, *nodes.violations, *nodes.errors()]
         violations += _memory(nodes)
         return Evidence(
             run=run,
@@ -130,6 +134,7 @@ async def run_campaign(
             ),
             resident_bytes_max=nodes.resident_bytes_max,
             result=result,
+            etcd_responses=etcd.responses,
             violations=tuple(violations),
         )
 

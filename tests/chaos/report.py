@@ -101,6 +101,7 @@ def _metrics(evidence: Evidence) -> Iterator[str]:
         ("acknowledged writes to write-once keys", f"{result.ledger_writes:,}"),
         ("lost writes", f"{result.lost_writes}"),
         ("stale reads", f"{result.stale_reads}"),
+        ("responses of etcd's API checked", f"{evidence.etcd_responses:,}"),
         ("leaders elected", f"{len(evidence.leaderships)}"),
         ("recovery after the last fault", f"{evidence.recovery_seconds:.2f} s"),
         ("peak memory of a node", f"{memory >> 20} MiB"),

@@ -1,5 +1,6 @@
 """Short versions of the ``make chaos`` campaign and failover measurement."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -46,6 +47,7 @@ def test_a_short_run_is_clean_and_leaves_a_report(consensus: str, tmp_path: Path
     assert "**Passed.**" in text
     assert f"--seed {SEED} --seconds {SECONDS}" in text
     assert "| partition |" in text
+    assert re.search(r"etcd's API checked \| [1-9]", text)
     assert str(report) in done.stdout
     left = [path.name for path in NAMESPACES.glob(f"{NAME_PREFIX}-*")]
     assert not [name for name in left if not Path(f"/proc/{name.split('-')[2]}").exists()]

@@ -9,6 +9,7 @@ import contextlib
 import struct
 from collections.abc import Iterator
 from functools import partial
+from urllib.parse import unquote
 
 import ngh2
 from google.protobuf.message import Message
@@ -30,9 +31,9 @@ NOT_SENT = "NOT_SENT"
 class CallFailed(Exception):
     """A call did not end with OK. `code` is its ``kvorum-error``, or empty if it has none."""
 
-    def __init__(self, code: str, message: str) -> None:
-        super().__init__(f"{code or 'no code'}: {message}")
-        self.code = code
+    def __init__(self, code: str, message: str, status: Status = Status.UNAVAILABLE) -> None:
+        super().__init__(f"{code or 'no code'}: {status.name}, {message}")
+        self.code, self.message, self.status = code, message, status
 
 
 class GrpcCall:
@@ -46,6 +47,11 @@ class GrpcCall:
         self._changed = asyncio.Event()
         self._failure: CallFailed | None = None
         self.is_over = False
+
+    def write(self, message: bytes, *, is_last: bool) -> None:
+        """Send a request message, unless the call has ended."""
+        if not self.is_over:
+            self._channel.send(self._stream_id, PREFIX.pack(0, len(message)) + message, is_last)
 
     async def read(self) -> bytes | None:
         """Return the next message, or None after the status OK. Raise CallFailed."""
@@ -76,10 +82,10 @@ class GrpcCall:
     def receive_headers(self, headers: dict[bytes, bytes]) -> None:
         """End the call if `headers` has a status."""
         if b"grpc-status" in headers:
-            status = int(headers[b"grpc-status"])
+            status = Status(int(headers[b"grpc-status"]))
             code = headers.get(ERROR_KEY.encode(), b"").decode()
-            message = f"status {status}, {headers.get(b'grpc-message', b'').decode()}"
-            self.end(None if status == Status.OK.value else CallFailed(code, message))
+            message = unquote(headers.get(b"grpc-message", b""))
+            self.end(None if status == Status.OK else CallFailed(code, message, status))
 
     def end(self, failure: CallFailed | None) -> None:
         """Record the result of the call, unless it already has one."""
@@ -109,15 +115,22 @@ class Channel(asyncio.Protocol):
         window = generator.choice(STREAM_WINDOWS_BYTES)
         self._engine.initiate_connection({ngh2.Setting.INITIAL_WINDOW_SIZE: window})
         self._engine.set_local_window_size(CONNECTION_WINDOW_BYTES)
-        node = generator.choice(list(process.nodes.values()))
-        open_stream = partial(process.open_stream, node, is_http2=True)
+        self.node = generator.choice(list(process.nodes.values()))
+        open_stream = partial(process.open_stream, self.node, is_http2=True)
         self._transport = SimulatedTransport(process.loop, generator, open_stream)
         self._transport.set_protocol(self)
         self._flush_soon()
 
     @contextlib.contextmanager
     def call(self, method: str, request: Message, timeout: float | None) -> Iterator[GrpcCall]:
-        """Start a call of ``kvorum.v1.Store``, and cancel it at the end of the block.
+        """Open a call of ``kvorum.v1.Store`` and send its request."""
+        with self.open(f"/kvorum.v1.Store/{method}", timeout) as call:
+            call.write(request.SerializeToString(deterministic=True), is_last=True)
+            yield call
+
+    @contextlib.contextmanager
+    def open(self, path: str, timeout: float | None) -> Iterator[GrpcCall]:
+        """Start a call, and cancel it at the end of the block.
 
         `timeout` is sent to the node, but not enforced here.
         """
@@ -127,15 +140,13 @@ class Channel(asyncio.Protocol):
             (b":method", b"POST"),
             (b":scheme", b"http"),
             (b":authority", b"kvorum"),
-            (b":path", b"/kvorum.v1.Store/" + method.encode()),
+            (b":path", path.encode()),
             (b"content-type", b"application/grpc"),
             (b"te", b"trailers"),
         ]
         if timeout is not None:
             headers.append((b"grpc-timeout", b"%dm" % (timeout * 1000)))
-        message = request.SerializeToString(deterministic=True)
         stream_id = self._engine.send_request(headers)
-        self._engine.send_data(stream_id, PREFIX.pack(0, len(message)) + message, end_stream=True)
         call = self._calls[stream_id] = GrpcCall(self, stream_id)
         self._flush_soon()
         try:
@@ -145,6 +156,11 @@ class Channel(asyncio.Protocol):
             if not call.is_over:
                 self._engine.reset_stream(stream_id)
             self._flush_soon()
+
+    def send(self, stream_id: int, data: bytes, is_last: bool) -> None:
+        """Send a part of a request."""
+        self._engine.send_data(stream_id, data, end_stream=is_last)
+        self._flush_soon()
 
     def acknowledge(self, size: int, stream_id: int) -> None:
         """Return `size` bytes of a stream's flow-control window to the node."""

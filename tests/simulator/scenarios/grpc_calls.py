@@ -50,11 +50,11 @@ The scenario waits for watches to catch up, nodes to release resources, and conn
 POLL_SECONDS = 0.05
 
 
-class GrpcCalls:
-    """The gRPC scenario."""
+class GrpcScenario:
+    """The base of scenarios whose nodes serve gRPC."""
 
     def __init__(self, run: ScenarioRun) -> None:
-        self._generator = generator = run.generator
+        self._generator = run.generator
         self._setup = run.setup
         self._cluster = cluster = run.setup.cluster
         cluster.grpc_servers = []
@@ -62,10 +62,44 @@ class GrpcCalls:
         simulation = run.setup.simulation
         liveness = max(simulation.options.liveness, 3 * SETTLE_SECONDS * SECOND)
         simulation.options = replace(simulation.options, liveness=liveness)
+        self._users: dict[Process, GrpcUser] = {}
+
+    def _user(self, process: Process) -> GrpcUser:
+        if process not in self._users:
+            self._users[process] = GrpcUser(process)
+        return self._users[process]
+
+    async def _check_resources(self) -> None:
+        """Check the nodes while clients are still connected, because disconnecting hides leaks."""
+        servers = {node.name: node.grpc for node in self._cluster.members if node.grpc is not None}
+
+        def in_use() -> dict[str, dict[str, int]]:
+            return {name: used for name, one in servers.items() if (used := one.resources_in_use())}
+
+        await _wait_until(lambda: not in_use(), SETTLE_SECONDS)
+        require(not in_use(), f"idle nodes still hold resources: {in_use()}")
+        for user in self._users.values():
+            user.disconnect()
+        await _wait_until(
+            lambda: not any(one.connections for one in servers.values()), SETTLE_SECONDS
+        )
+        for name, server in servers.items():
+            require(not server.connections, f"{name} keeps the connections of departed clients")
+        require(not in_use(), f"nodes without connections still hold resources: {in_use()}")
+        for name, server in servers.items():
+            lost = server.process.loop.lost_errors()
+            require(not lost, f"{name} has exceptions that were never retrieved: {lost}")
+
+
+class GrpcCalls(GrpcScenario):
+    """The gRPC scenario."""
+
+    def __init__(self, run: ScenarioRun) -> None:
+        super().__init__(run)
+        cluster, generator = self._cluster, self._generator
         options = replace(cluster.options, leases=0.0)
         self._workloads = [Workload(options, generator, generator, prefix) for prefix in PREFIXES]
         self._table: RoutingTable | None = None
-        self._users: dict[Process, GrpcUser] = {}
         self._histories: dict[GroupId, History] = defaultdict(dict)
         self._acknowledged = dict.fromkeys(cluster.key_groups, 0)
         """The newest revision of each partition that a linearizable call has returned."""
@@ -76,11 +110,6 @@ class GrpcCalls:
     def _group_of(self, key: bytes) -> GroupId:
         assert self._table is not None
         return self._table.group_of(key)
-
-    def _user(self, process: Process) -> GrpcUser:
-        if process not in self._users:
-            self._users[process] = GrpcUser(process)
-        return self._users[process]
 
     # --- Workload ---
 
@@ -172,27 +201,6 @@ class GrpcCalls:
         _stop(following)
         positions = {group: log.since for group, log in watch.logs.items()}
         require(has_caught_up, f"a watch is stuck at {positions} of {self._acknowledged}")
-
-    async def _check_resources(self) -> None:
-        """Check the nodes while clients are still connected, because disconnecting hides leaks."""
-        servers = {node.name: node.grpc for node in self._cluster.members if node.grpc is not None}
-
-        def in_use() -> dict[str, dict[str, int]]:
-            return {name: used for name, one in servers.items() if (used := one.resources_in_use())}
-
-        await _wait_until(lambda: not in_use(), SETTLE_SECONDS)
-        require(not in_use(), f"idle nodes still hold resources: {in_use()}")
-        for user in self._users.values():
-            user.disconnect()
-        await _wait_until(
-            lambda: not any(one.connections for one in servers.values()), SETTLE_SECONDS
-        )
-        for name, server in servers.items():
-            require(not server.connections, f"{name} keeps the connections of departed clients")
-        require(not in_use(), f"nodes without connections still hold resources: {in_use()}")
-        for name, server in servers.items():
-            lost = server.process.loop.lost_errors()
-            require(not lost, f"{name} has exceptions that were never retrieved: {lost}")
 
 
 def as_seen_by_callers(applied: list[Applied], history: list[Call]) -> list[Applied]:

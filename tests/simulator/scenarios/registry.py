@@ -9,6 +9,7 @@ from tests.simulator.scenarios.booking import Booking
 from tests.simulator.scenarios.counters import Counters
 from tests.simulator.scenarios.counting import Counting
 from tests.simulator.scenarios.electing import Electing
+from tests.simulator.scenarios.etcd_calls import EtcdCalls, options_for_etcd
 from tests.simulator.scenarios.gathering import Gathering
 from tests.simulator.scenarios.grpc_calls import GrpcCalls
 from tests.simulator.scenarios.listing import Listing
@@ -29,6 +30,7 @@ WITH_FAULTS: dict[str, Callable[[ScenarioRun], Scenario]] = {
     "counting": Counting,
     "double barrier": Meeting,
     "election": Electing,
+    "etcd": EtcdCalls,
     "grpc": GrpcCalls,
     "lists": Listing,
     "lock": Locking,
@@ -55,4 +57,5 @@ def run_scenario(
     """Run the scenario called `name`. Failures are reported, not raised."""
     if name in UNDER_LOAD:
         return report_of_load(seed, UNDER_LOAD[name], profile=profile, print_lines=print_lines)
-    return report_of(seed, WITH_FAULTS[name], profile=profile, print_lines=print_lines)
+    adapt = options_for_etcd if name == "etcd" else general_swarm
+    return report_of(seed, WITH_FAULTS[name], profile=profile, adapt=adapt, print_lines=print_lines)

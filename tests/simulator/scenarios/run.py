@@ -345,13 +345,17 @@ def report_of(
     make: Callable[[ScenarioRun], Scenario],
     *,
     profile: Profile = general_swarm,
+    adapt: Profile = general_swarm,
     print_lines: bool = False,
 ) -> Report:
-    """Run a scenario with `seed`. Failures of the product are reported, not raised."""
+    """Run a scenario with `seed`. Failures of the product are reported, not raised.
+
+    `adapt` sets the options that the scenario requires.
+    """
     options = with_partitions(draw_options(seed), seed)
     if profile in (general_swarm, paxos):  # Other profiles decide whether partitions move.
         options = with_moves(options, seed)
-    options = options_for_scenarios(profile(options))
+    options = adapt(options_for_scenarios(profile(options)))
     load = draw_load(seed)
     if load.short_retention:
         config = replace(options.config, transaction_outcome_retention_ms=RETENTION_MS)

@@ -80,6 +80,8 @@ class Cluster:
         """Called when a node has become a member or has learned of its removal."""
         self.grpc_servers: list[GrpcServer] | None = None
         """The gRPC servers of all past and present processes; None if nodes serve no gRPC."""
+        self.leases_expire = True
+        """Whether the workload's leases are all short enough to expire during the run."""
         self.leaving: set[NodeId] = set()
         """The nodes whose removal was requested, which may take effect at any time."""
         self.promoting: set[NodeId] = set()
@@ -567,7 +569,7 @@ class Cluster:
                 if replica is None or replica.consensus.rebuilding:
                     return f"{node.name} has no replica of group {group} or is rebuilding it"
                 status = replica.machine.status()
-                if status.leases:
+                if status.leases and self.leases_expire:
                     return f"{node.name} still has {status.leases} leases in group {group}"
                 applied.add(status.applied_index)
             if len(applied) > 1:

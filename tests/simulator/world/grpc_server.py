@@ -1,4 +1,4 @@
-"""The product's ``Http2Server`` and ``Gateway`` in one node process, on a virtual event loop.
+"""The product's ``Http2Server``, ``Gateway`` and ``EtcdApi`` in one node, on a virtual loop.
 
 The loop pauses and dies with the node. The gateway reaches other nodes through the node's own
 network endpoint, so partitions affect forwarded calls too. The listener and TLS are not simulated.
@@ -8,6 +8,8 @@ import asyncio
 import random
 from collections.abc import Callable
 
+from kvorum_server.clients.logins import Logins
+from kvorum_server.etcd.api import EtcdApi
 from kvorum_server.gateway.gateway import Gateway
 from kvorum_server.node.node_core import NodeCore
 from kvorum_server.node.routes import UNARY_CALLS_PER_CONNECTION
@@ -74,8 +76,17 @@ class GrpcServer:
         self._gateway = Gateway(
             core, guard=guard, dial=self._dial, tasks=self._tasks, randomness=self._generator
         )
+        etcd = EtcdApi(
+            core,
+            self._gateway,
+            guard=guard,
+            logins=Logins(core.manager.access, lambda **_: None),
+            tasks=self._tasks,
+            status=None,  # Only maintenance calls use these two.
+            reclaims=None,
+        )
         self._http2 = Http2Server(
-            self._gateway.methods,
+            {**self._gateway.methods, **etcd.grpc_methods},
             authorize=guard.authorize,
             accounts_version=guard.accounts_version,
             http=asyncio.Protocol,
