@@ -2,7 +2,7 @@
 
     python -m bench [throughput]   operations per second, latency and CPU time, compared with etcd
     python -m bench grpc           the gRPC API relative to etcd's; the cost of TLS and transports
-    python -m bench etcd           etcd's API, directly and through kube-apiserver, relative to etcd
+    python -m bench etcd           etcd's Go client and kube-apiserver, relative to etcd
     python -m bench revisions      puts and gets relative to another revision (--baseline DIR)
     python -m bench counters       additions per second to one counter in each mode, and in etcd
     python -m bench coordination   locks, watches and leases, compared with etcd
@@ -103,7 +103,7 @@ PARTITIONS = (1, 4, 16, 64)
 LOADS = {
     "throughput": ("put,get,mixed,increment,cas", "1,64,256,1024", KEY_COUNT),
     "grpc": ("", "", KEY_COUNT),
-    "etcd": ("", "", KEY_COUNT),
+    "etcd": ("", "", etcd_api.PODS),
     "revisions": ("put,get", "1,256", KEY_COUNT),
     "counters": (
         ",".join(f"add/{mode}{each}" for each in ("", "/each") for mode in get_args(CounterMode)),
@@ -222,11 +222,13 @@ async def _ratios(options: argparse.Namespace, directory: Path) -> list[ratios.C
     if options.benchmark == "grpc":
         comparisons = await grpc_serving.measure(directory, rows, settings, connections, _log)
     elif options.benchmark == "etcd":
-        objects = options.objects
-        comparisons = await etcd_api.measure(directory, rows, settings, connections, objects, _log)
+        etcd, objects = options.etcd, options.objects
+        comparisons = await etcd_api.measure(directory, rows, settings, etcd, objects, _log)
     else:
         comparisons = await revisions.measure(directory, options.baseline, settings, _log)
     print(*ratios.table(comparisons), sep="\n")
+    if options.benchmark == "etcd":
+        print(etcd_api.geometric_mean_line(comparisons))
     return comparisons
 
 
@@ -340,7 +342,8 @@ def _parser() -> argparse.ArgumentParser:
         type=_comma_separated,
         help="for grpc and etcd: comma-separated words of row names, such as put-leader-256,watch",
     )
-    add("--connections", type=int, default=CONNECTIONS, help="connections, for grpc and etcd")
+    add("--connections", type=int, default=CONNECTIONS, help="connections, for grpc")
+    add("--etcd", default="etcd", metavar="PROGRAM", help="the etcd server, for etcd")
     add(
         "--objects",
         type=int,
@@ -348,7 +351,7 @@ def _parser() -> argparse.ArgumentParser:
         help="for etcd: Kubernetes objects per list; a round of creation writes a tenth as many",
     )
     add("--baseline", type=_baseline, metavar="DIR", help="installed packages, for revisions")
-    add("--keys", type=int, help="key count (default: 100,000; for size 1,000,000)")
+    add("--keys", type=int, help="key count (default: 100,000; size 1,000,000; etcd 20,000)")
     add("--overwrites", type=int, default=300_000, help="overwrites of the hot key, for size")
     add("--gigabytes", type=float, default=1.0, help="data per node, for rebalancing")
     add("--gib", type=float, default=10.0, help="GiB of values, for large (default: 10)")

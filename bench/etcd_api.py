@@ -1,4 +1,4 @@
-"""Compare kvorum with etcd through etcd's API: with gRPC load generators and with kube-apiserver.
+"""Compare kvorum with etcd through etcd's API: with its Go client and with kube-apiserver.
 
 The Kubernetes rows use two new clusters, with one API server each. They create Secrets, which the
 API server caches, and list ConfigMaps, which it does not. Their server CPU time is that of the
@@ -8,16 +8,18 @@ store, without the API server.
 import asyncio
 import itertools
 import math
+import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from statistics import geometric_mean, median
 
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from bench import grpc_serving, ratios
+from bench import grpc_go, ratios
 from bench.etcd_nodes import EtcdSystem
 from bench.grpc_endpoint import ETCD, Endpoint, field, put_all
 from bench.grpc_serving import Row
@@ -45,71 +47,114 @@ CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 KEY_PREFIX = b"/registry/configmaps/default/"
 PROTOBUF = {"Accept": "application/vnd.kubernetes.protobuf"}
 PROTOBUF_PREFIX = b"k8s\0"
+GO_SOURCE = Path(__file__).with_name("etcd_go.go")
+GO_LIBRARY = "go.etcd.io/etcd/clientv3"
+PODS = 20_000
+FILL_IN_FLIGHT = 64
 
 ROWS = (
     *(
-        Row(f"{name}-{node}-256-{tool}", operation, 256, tool, node == "leader", api=ETCD)
-        for node in ("leader", "follower")
-        for name, operation in (("put", "put"), ("range", "get"))
-        for tool in ("h2load", "go")
+        Row(f"{operation}-{in_flight}-go", operation, in_flight, "go")
+        for operation, counts in (
+            ("get", (1, 256)),
+            ("prefix", (64,)),
+            ("list", (1,)),
+            ("count", (1,)),
+            ("mixed", (1,)),
+            ("put", (1, 16, 256)),
+            ("update", (16, 128)),
+            ("lock", (16,)),
+            ("keepalive", (64,)),
+        )
+        for in_flight in counts
     ),
     Row("kubernetes-create", "create", 32, "kubernetes"),
     Row("kubernetes-list", "list", 1, "kubernetes"),
 )
+
+Store = KvorumSystem | EtcdSystem
+Prepare = Callable[[Row], Awaitable[ratios.Run]]
+"""Sets up a workload on one store, and returns a function that measures it once."""
 
 
 async def measure(
     directory: Path,
     rows: Sequence[Row],
     settings: Settings,
-    connections: int,
+    etcd: str,
     objects: int,
     log: Callable[[str], None],
 ) -> list[ratios.Comparison]:
-    """Compare kvorum with its baseline on each workload in `rows`.
+    """Compare kvorum with the program `etcd` on each workload in `rows`.
 
-    A workload is skipped if a program that it needs is not installed. `log` receives progress
-    messages.
+    A workload is skipped if a program that it needs is not installed.
     """
-    direct = [row for row in rows if row.generator != "kubernetes"]
-    comparisons = await grpc_serving.measure(directory, direct, settings, connections, log)
-    kubernetes = [row for row in rows if row not in direct]
-    if not kubernetes:
-        return comparisons
-    if reason := EtcdSystem.missing() or missing("kube-apiserver"):
-        log(f"skipping {len(kubernetes)} rows: {reason}")
-        return comparisons
-    log("kubernetes: starting two clusters and their API servers")
-    async with AsyncExitStack() as stack:
-        loads = await _start(directory / "kubernetes", stack)
-        for row in kubernetes:
-            run, run_baseline = [await load.prepare(row, objects) for load in loads]
-            result = await ratios.compare(
-                row.name, run, row.baseline, run_baseline, settings.rounds
-            )
-            log(ratios.row(result))
-            comparisons.append(result)
+    generators = (
+        ("go", grpc_go.missing(GO_LIBRARY), partial(_start_go, directory, settings)),
+        ("kubernetes", missing("kube-apiserver"), partial(_start_kubernetes, directory, objects)),
+    )
+    comparisons = []
+    for name, reason, start in generators:
+        if not (selected := [row for row in rows if row.generator == name]):
+            continue
+        if reason := reason or EtcdSystem.missing(program=etcd):
+            log(f"skipping {len(selected)} rows: {reason}")
+            continue
+        log(f"{name}: starting two clusters")
+        (own := directory / name).mkdir()
+        async with AsyncExitStack() as stack:
+            sides = []
+            for store in KvorumSystem(Cluster(own)), EtcdSystem(own, program=etcd):
+                stack.callback(store.end)
+                await store.start()
+                sides.append(await start(store, stack))
+            for row in selected:
+                run, baseline = [await prepare(row) for prepare in sides]
+                comparisons.append(
+                    await ratios.compare(row.name, run, row.baseline, baseline, settings.rounds)
+                )
+                log(ratios.row(comparisons[-1]))
     return comparisons
 
 
-async def _start(directory: Path, stack: AsyncExitStack) -> list["_Load"]:
-    """Start kvorum and etcd, each with a Kubernetes API server.
+def geometric_mean_line(comparisons: Sequence[ratios.Comparison]) -> str:
+    """Format the geometric mean of the Go client's median ratios, with its range by round."""
+    rows = [one.ratios for one in comparisons if one.name.endswith("-go")]
+    if not rows:
+        return ""
+    rounds = [geometric_mean(one) for one in zip(*rows, strict=True)]
+    return (
+        f"Geometric mean of {len(rows)} workloads of the Go client: "
+        f"{geometric_mean(map(median, rows)):.2f} ({min(rounds):.2f}..{max(rounds):.2f})"
+    )
 
-    Return two load generators: the first for kvorum, the second for etcd.
-    """
-    loads = []
-    for store in KvorumSystem(Cluster(directory / "kvorum")), EtcdSystem(directory / "etcd"):
-        own_directory = directory / store.name
-        own_directory.mkdir(parents=True)
-        stack.callback(store.end)
-        await store.start()
-        endpoints = await store.endpoints()
-        options = ["--watch-cache-sizes=configmaps#0"]
-        server = ApiServer(find("kube-apiserver"), own_directory / "api", endpoints, options)
-        await stack.enter_context(server.started()).ready()
-        api = await stack.enter_async_context(server.client())
-        loads.append(_Load(api, Endpoint(ETCD, endpoints.partition(",")[0]), store.processes))
-    return loads
+
+async def _start_go(
+    directory: Path, settings: Settings, store: Store, stack: AsyncExitStack
+) -> Prepare:
+    program, endpoints = grpc_go.build(directory, GO_SOURCE), await store.endpoints()
+
+    def command(operation: str, in_flight: int) -> list[str]:
+        arguments = (program, endpoints, operation, in_flight, settings.seconds, settings.keys)
+        return list(map(str, arguments))
+
+    async def prepare(row: Row) -> ratios.Run:
+        job = settings.job(row.operation, row.in_flight, store.processes)
+        return partial(grpc_go.measure, command(row.operation, row.in_flight), job)
+
+    await asyncio.to_thread(subprocess.run, command("fill", FILL_IN_FLIGHT), check=True)
+    return prepare
+
+
+async def _start_kubernetes(
+    directory: Path, objects: int, store: Store, stack: AsyncExitStack
+) -> Prepare:
+    endpoints, options = await store.endpoints(), ["--watch-cache-sizes=configmaps#0"]
+    server = ApiServer(find("kube-apiserver"), directory / f"{store.name}-api", endpoints, options)
+    await stack.enter_context(server.started()).ready()
+    api = await stack.enter_async_context(server.client())
+    load = _Load(api, Endpoint(ETCD, endpoints.partition(",")[0]), store.processes)
+    return partial(load.prepare, objects=objects)
 
 
 class _Load:

@@ -1,4 +1,4 @@
-"""A local three-member cluster of Debian's etcd, with default settings.
+"""A local three-member cluster of etcd, with default settings.
 
 Clients get the leader as their first endpoint, to avoid an extra hop, and the other members for
 failover.
@@ -22,22 +22,24 @@ class EtcdSystem:
     name = "etcd"
     operations = ALL_OPERATIONS
 
-    def __init__(self, directory: Path, python: str = sys.executable) -> None:
+    def __init__(
+        self, directory: Path, python: str = sys.executable, program: str = "etcd"
+    ) -> None:
         self.python = python
-        commands = member_commands(directory, 3)
+        commands = member_commands(directory, 3, program)
         self._members = {
             address: ServerProcess(f"e{number}", command, directory / f"e{number}.log")
             for number, (address, command) in enumerate(commands.items())
         }
 
     @staticmethod
-    def missing(python: str = "") -> str:
+    def missing(python: str = "", program: str = "etcd") -> str:
         """Return why etcd cannot be measured, or "" if it can.
 
         If `python` is given, that interpreter must also have etcd's client library.
         """
-        if shutil.which("etcd") is None:
-            return "etcd is not installed (Debian: apt-get install etcd-server)"
+        if shutil.which(program) is None:
+            return f"{program} is not installed (Debian: apt-get install etcd-server)"
         return missing_modules(python, "aetcd") if python else ""
 
     @property

@@ -11,6 +11,7 @@ import shutil
 import struct
 import subprocess
 from array import array
+from collections.abc import Sequence
 from pathlib import Path
 
 from bench.grpc_endpoint import TIMEOUT_SECONDS, Endpoint
@@ -23,21 +24,21 @@ LIBRARIES = Path("/usr/share/gocode")
 SAMPLE = struct.Struct("<qq")
 
 
-def missing() -> str:
-    """Return why the load generator cannot be built, or "" if it can."""
-    if shutil.which("go") is None or not (LIBRARIES / "src/google.golang.org/grpc").is_dir():
+def missing(library: str = "google.golang.org/grpc") -> str:
+    """Return why a program that imports `library` cannot be built, or "" if it can."""
+    if shutil.which("go") is None or not (LIBRARIES / "src" / library).is_dir():
         return (
-            "Go or its gRPC library is not installed "
-            "(Debian: apt-get install golang-go golang-google-grpc-dev)"
+            f"Go or {library} is not installed "
+            "(Debian: apt-get install golang-go golang-etcd-server-dev)"
         )
     return ""
 
 
-def build(directory: Path) -> Path:
-    """Compile the load generator into `directory` and return the path of the program."""
-    program = directory / SOURCE.stem
+def build(directory: Path, source: Path = SOURCE) -> Path:
+    """Compile `source` into `directory` and return the path of the program."""
+    program = directory / source.stem
     environment = os.environ | {"GO111MODULE": "off", "GOPATH": str(LIBRARIES), "CGO_ENABLED": "0"}
-    subprocess.run(["go", "build", "-o", program, SOURCE], env=environment, check=True)
+    subprocess.run(["go", "build", "-o", program, source], env=environment, check=True)
     return program
 
 
@@ -48,14 +49,18 @@ async def run(program: Path, endpoint: Endpoint, job: Job) -> Measurement:
     """
     operation, _, count = job.operation.partition("/")
     watches = int(count or 0)
+    return await measure([program, _arguments(endpoint, job, operation, watches)], job, watches)
+
+
+async def measure(command: Sequence[str | Path], job: Job, watches: int = 0) -> Measurement:
+    """Run a Go load generator and return its measurement. Each call counts once per watch."""
     process = await asyncio.create_subprocess_exec(
-        program,
-        _arguments(endpoint, job, operation, watches),
+        *command,
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
     assert process.stdout is not None
-    failed = f"{job.operation} on {endpoint.address} failed; see the error above"
+    failed = f"{job.operation} failed; see the error above"
     try:
         assert await process.stdout.readline(), failed
         before = _costs(job, process.pid)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from bench import grpc_go, h2load, ratios
 from bench.etcd_nodes import EtcdSystem
-from bench.grpc_endpoint import ETCD, STORE, Api, Endpoint, put_all, put_request
+from bench.grpc_endpoint import ETCD, STORE, Endpoint, put_all, put_request
 from bench.load import Job, Measurement
 from bench.systems import ClientProcess, GrpcSystem, KvorumSystem, SecuredSystem, Testbed
 from bench.throughput import Settings
@@ -30,7 +30,7 @@ class Row:
     """One benchmark workload, shown as one row of the results table.
 
     `generator` is the load generator: h2load, go, sdk or kubernetes. `cluster` names the cluster to
-    measure, and `baseline` the cluster to compare it with. `api` is the API to call on kvorum.
+    measure, and `baseline` the cluster to compare it with.
     """
 
     name: str
@@ -40,7 +40,6 @@ class Row:
     at_leader: bool = True
     cluster: str = "kvorum"
     baseline: str = "etcd"
-    api: Api = STORE
 
     @property
     def programs(self) -> set[str]:
@@ -145,7 +144,7 @@ class _Clusters:
         if isinstance(system, EtcdSystem):
             self._stack.callback(system.end)
             await system.start()
-            endpoint = await self._endpoint(name, ETCD, at_leader=True)
+            endpoint = await self._endpoint(name, at_leader=True)
             await asyncio.to_thread(put_all, endpoint, map(put_request, range(keys)))
         else:
             (client,) = (await self._stack.enter_async_context(Testbed([system]))).clients
@@ -157,13 +156,13 @@ class _Clusters:
         job = self._settings.job(row.operation, row.in_flight, self._systems[name].processes)
         if row.generator == "sdk" and name != "etcd":
             return await self._sdk_clients[name].run(job)
-        endpoint = await self._endpoint(name, row.api, at_leader=row.at_leader)
+        endpoint = await self._endpoint(name, at_leader=row.at_leader)
         if row.generator == "h2load":
             return await h2load.run(endpoint, job)
         self._go_program = self._go_program or grpc_go.build(self._directory)
         return await grpc_go.run(self._go_program, endpoint, job)
 
-    async def _endpoint(self, name: str, api: Api, *, at_leader: bool) -> Endpoint:
+    async def _endpoint(self, name: str, *, at_leader: bool) -> Endpoint:
         """Return the current leader or a follower, with a login token if auth is enabled."""
         system = self._systems[name]
         if isinstance(system, EtcdSystem):
@@ -171,7 +170,7 @@ class _Clusters:
             return Endpoint(ETCD, leader if at_leader else follower, self._connections)
         leader = (await system.leader()).address
         follower = next(node.address for node in system.cluster.nodes if node.address != leader)
-        endpoint = Endpoint(api, leader if at_leader else follower, self._connections)
+        endpoint = Endpoint(STORE, leader if at_leader else follower, self._connections)
         if not isinstance(system, SecuredSystem):
             return endpoint
         endpoint = dataclasses.replace(endpoint, ca=system.cluster.ca)

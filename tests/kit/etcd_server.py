@@ -18,7 +18,7 @@ CHANNEL_OPTIONS = (
 )
 
 
-def member_commands(directory: Path, count: int) -> dict[str, list[str]]:
+def member_commands(directory: Path, count: int, program: str = "etcd") -> dict[str, list[str]]:
     """Return the commands that start an etcd cluster of `count` members, by client address."""
     ports = free_ports(2 * count)
     peers = [f"http://127.0.0.1:{port}" for port in ports[count:]]
@@ -27,7 +27,7 @@ def member_commands(directory: Path, count: int) -> dict[str, list[str]]:
     for number, peer in enumerate(peers):
         name, address = f"e{number}", f"127.0.0.1:{ports[number]}"
         url = f"http://{address}"
-        command = ["etcd", "--name", name, "--data-dir", str(directory / name)]
+        command = [program, "--name", name, "--data-dir", str(directory / name)]
         command += ["--listen-client-urls", url, "--advertise-client-urls", url]
         command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", initial, "--initial-cluster-state", "new"]

@@ -45,11 +45,12 @@ MAY_SKIP = {
     "tests/integration/http2_proxy.py",
     "tests/integration/node_js.py",
     "tests/integration/released.py",
+    "tests/integration/test_bench.py",
     "tests/kit/programs.py",
 }
 """The files that may skip a test. Each has one reason: network namespaces are not permitted;
-Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd
-or a client of etcd is missing; or the clone lacks the commit of the previous release.
+Chromium, curl, `dig`, grpcurl, nghttpx, Traefik, Node.js, Prometheus, systemd, `kubectl`, etcd,
+a client of etcd or a load generator is missing; or the clone lacks the previous release.
 """
 
 ALLOWED_IMPORTERS: dict[str, tuple[str, ...]] = {
