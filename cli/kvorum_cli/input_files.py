@@ -1,4 +1,4 @@
-"""Open a file argument for reading."""
+"""Open file arguments, where ``-`` is a standard stream."""
 
 from __future__ import annotations
 
@@ -17,6 +17,13 @@ from kvorum_proto.user_files import expand_home
 def input_name(file: str | Path) -> str:
     """Return the name of `file` for a message."""
     return "standard input" if str(file) == STANDARD_INPUT else str(file)
+
+
+def standard_output() -> BinaryIO:
+    """Return standard output for data that must not be discarded. Raise Stop if it is closed."""
+    if sys.__stdout__ is None:
+        raise Stop(Exit.INPUT_OUTPUT, "standard output is closed; redirect it, or give a file name")
+    return sys.stdout.buffer
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum_cli.commands.watch import watch
-from kvorum_cli.exits import Stop
+from kvorum_cli.exits import Exit, Stop
 from kvorum_cli.input_files import open_input
 from tests.kit.cluster import WAIT_TIMEOUT_SECONDS
 from tests.kit.shell import Shell
@@ -98,3 +98,15 @@ def test_closed_standard_input_is_an_error(monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr(sys, "stdin", closed)
         with pytest.raises(Stop, match="standard input is closed"), open_input("-"):
             pass
+
+
+def test_filtered_export_is_imported_from_a_pipe(kvorum: Shell) -> None:
+    for key in ("app/1", "app/2", "other"):
+        kvorum("put", key, "1")
+    assert "imported 2 keys" in bash(kvorum, "kvorum export | grep app/ | kvorum import -")
+
+
+@pytest.mark.parametrize("command", ["backup save -", "export"])
+def test_closed_standard_output_is_an_error(kvorum: Shell, command: str) -> None:
+    output = bash(kvorum, f"kvorum {command} >&-", code=Exit.INPUT_OUTPUT)
+    assert "standard output is closed" in output

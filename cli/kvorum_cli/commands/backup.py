@@ -24,7 +24,7 @@ from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
 from kvorum_cli.commands.restore import Options, restore_here, restore_one
 from kvorum_cli.exits import Exit, Stop
-from kvorum_cli.input_files import input_name, open_input
+from kvorum_cli.input_files import input_name, open_input, standard_output
 from kvorum_cli.settings import (
     Command,
     CommandGroup,
@@ -100,7 +100,7 @@ def save(file: Path, source: str, without: tuple[int, ...], force: bool) -> None
     If FILE is '-', the backup goes to standard output and the summary to standard error.
     """
     is_stream = file == STANDARD_STREAM
-    if is_stream and sys.stdout.isatty():
+    if is_stream and standard_output().isatty():
         raise click.UsageError("standard output is a terminal; redirect it, or give a file name")
     with (
         nullcontext(_StandardOutput()) if is_stream else new_file(file, force=force) as opened,

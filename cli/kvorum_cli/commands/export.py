@@ -9,15 +9,15 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
 import click
 
 from kvorum import AsyncClient, Compacted, Item, LeaseInfo
-from kvorum_cli.commands.key_files import INCOMPLETE_LINE, Entry, ExportWriter
+from kvorum_cli.commands.key_files import Entry, ExportWriter
 from kvorum_cli.commands.kv import stale_option
 from kvorum_cli.commands.new_file import new_file
 from kvorum_cli.commands.progress import progress_bar
+from kvorum_cli.input_files import standard_output
 from kvorum_cli.settings import Command, UserPath, call, settings
 from kvorum_cli.signals import exiting_on_termination
 from kvorum_cli.views.output import discard, key_count, write_json, write_line
@@ -50,7 +50,7 @@ def export(file: str, prefix: str, force: bool, stale: float | None) -> None:
         return
     path = Path(file)
     with new_file(path, force=force) as opened:
-        count = call(lambda client: _write(client, stem, opened, stale))
+        count = call(lambda client: _write(client, stem, ExportWriter(opened), stale))
     if settings().json:
         write_json({"file": str(path), "keys": count})
     else:
@@ -58,25 +58,27 @@ def export(file: str, prefix: str, force: bool, stale: float | None) -> None:
 
 
 def _export_to_standard_output(prefix: bytes, stale: float | None) -> None:
-    output = sys.stdout.buffer
+    output = standard_output()
+    writer = ExportWriter(output)
     with exiting_on_termination():
         try:
-            call(lambda client: _write(client, prefix, output, stale))
+            call(lambda client: _write(client, prefix, writer, stale))
         except BaseException:
             try:
                 if not output.isatty():
-                    output.write(INCOMPLETE_LINE.encode())
+                    writer.fail()
                     output.flush()
             except OSError:
                 discard(sys.stdout)
             raise
 
 
-async def _write(client: AsyncClient, prefix: bytes, output: BinaryIO, stale: float | None) -> int:
-    """Write all keys with `prefix` to `output`, and return their number."""
+async def _write(
+    client: AsyncClient, prefix: bytes, writer: ExportWriter, stale: float | None
+) -> int:
+    """Write all keys with `prefix` to `writer`, and return their number."""
     expiries = Expiries(client, stale)
-    writer = ExportWriter(output)
-    with progress_bar("exporting", hidden=output.isatty()) as show:
+    with progress_bar("exporting", hidden=writer.is_terminal) as show:
         async for items in _batches(client.scan(prefix=prefix, max_staleness=stale)):
             writer.add(await expiries.entries(items))
             show(key_count(writer.count), writer.size_bytes, None)

@@ -53,7 +53,7 @@ BATCH_BYTES_MAX = 4 << 20
 @click.option(
     "--format", "file_format", type=click.Choice(FORMATS), help="Format of FILE. [detected]"
 )
-@click.option("--allow-partial", is_flag=True, help="Accept an export that lacks its last line.")
+@click.option("--allow-partial", is_flag=True, help="Accept a file without the export's last line.")
 @click.option("--dry-run", is_flag=True, help="Check FILE and count existing keys; write nothing.")
 def import_(
     file: str,

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any, BinaryIO, NamedTuple
 
 from kvorum_cli.commands.json_stream import InputError, JsonStream
-from kvorum_cli.views.output import json_field, write_all
+from kvorum_cli.views.output import is_text, json_field, write_all
 
 INCOMPLETE_FIELD = "incomplete"
 INCOMPLETE_LINE = json.dumps({INCOMPLETE_FIELD: "kvorum export failed before the last key"}) + "\n"
@@ -76,11 +76,17 @@ def export_line(entry: Entry) -> str:
 
 
 class ExportWriter:
-    """Writes an export to `file`. Holds back one line, because the last line has its own ending."""
+    """Writes an export to `file`. Holds back one line, because the last line has its own ending.
+
+    The output ends within a line until the export is complete, so a killed export is invalid JSON.
+    """
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._held = ""
+        self._ahead = ""
+        """The start of the next line, which has already been written."""
+        self.is_terminal = file.isatty()
         self.count = 0
         self.size_bytes = 0
 
@@ -91,16 +97,21 @@ class ExportWriter:
             lines.append(self._marked(FIRST_ENDING) if self.count == 1 else self._held)
             self._held = export_line(entry)
             self.count += 1
-        self._write("".join(lines))
+        self._write("".join(lines), "{" if self.count and not self.is_terminal else "")
 
     def finish(self) -> None:
         """Write the last line."""
         self._write(self._marked(LAST_ENDING) if self.count > 1 else self._held)
 
-    def _marked(self, ending: str) -> str:
-        return self._held if self._file.isatty() else self._held.removesuffix("}\n") + ending + "\n"
+    def fail(self) -> None:
+        """Write the line that marks the export as incomplete."""
+        self._write(INCOMPLETE_LINE)
 
-    def _write(self, text: str) -> None:
+    def _marked(self, ending: str) -> str:
+        return self._held if self.is_terminal else self._held.removesuffix("}\n") + ending + "\n"
+
+    def _write(self, lines: str, ahead: str = "") -> None:
+        text, self._ahead = (lines + ahead).removeprefix(self._ahead), ahead
         write_all(self._file, text.encode())
         self.size_bytes += len(text)
 
@@ -117,6 +128,7 @@ class EntryReader:
         self._stream = JsonStream(file)
         self._format = self._given_format = file_format
         self._allow_partial = allow_partial
+        self._is_pipe = not file.seekable()
         self.warnings: dict[str, int] = {}
         """Each kind of information that an import would lose, and the first line that has it."""
 
@@ -137,7 +149,12 @@ class EntryReader:
                 yield from self._object()
             else:
                 raise InputError(line, f"expected a JSON object, but found {first!r}; {_SOURCES}")
-        if unfinished > 0 and not self._allow_partial:
+        if unfinished <= 0 or self._allow_partial:
+            return
+        # An export that fails or is killed does not end like this, so a filter removed the line.
+        if self._is_pipe:
+            self.warnings["the export lacks its last line; assuming that it was filtered"] = line
+        else:
             raise InputError(
                 line,
                 "the export is truncated: its last line is missing; export the keys again, or use "
@@ -175,7 +192,7 @@ class EntryReader:
                     break
                 if not _is_base64(value := fields.get("value") or ""):
                     plain += 1
-                elif value:
+                elif _looks_encoded(value):
                     encoded += 1
             # A majority is enough, so that one typo does not turn a Consul file into text.
             if self._format is None and encoded > plain:
@@ -322,6 +339,15 @@ def _is_base64(value: object) -> bool:
     except ValueError:
         return False
     return True
+
+
+def _looks_encoded(value: str) -> bool:
+    """Return whether the valid base64 `value` is unlikely to be a plain word or number.
+
+    >>> [_looks_encoded(value) for value in ("ZGIx", "/w==", "true", "8080")]
+    [True, True, False, False]
+    """
+    return bool(value) and (value.endswith("=") or is_text(_from_base64(value)))
 
 
 def _bytes_of(line: int, fields: dict[str, object], name: str) -> bytes:

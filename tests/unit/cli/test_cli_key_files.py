@@ -120,6 +120,27 @@ def test_ambiguous_format_is_rejected(text: str) -> None:
         read(text.encode())
 
 
+def test_array_of_words_that_are_valid_base64_is_text() -> None:
+    values = ["true", "8080", "prod", "0123456789abcdef"]
+    text = json.dumps([{"key": "a", "value": value} for value in values])
+    assert [entry.value.decode() for entry in read(text.encode())] == values
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_interrupted_export_is_rejected_in_a_pipe(count: int, is_killed: bool) -> None:
+    reading, writing = os.pipe()
+    with open(writing, "wb") as output:
+        writer = ExportWriter(output)
+        for _ in range(count):
+            writer.add([Entry(b"a", b"1")])
+        if not is_killed:
+            writer.fail()
+    with open(reading, "rb") as pipe, pytest.raises(InputError) as raised:
+        list(EntryReader(pipe))
+    assert is_killed or "export the keys again" in str(raised.value)
+
+
 def test_chunk_boundary_may_fall_anywhere() -> None:
     text = json.dumps({"count": 12345, "items": EXPORTED_ENTRIES}, ensure_ascii=False)
     for shift in range(len(text) + 5):
