@@ -34,7 +34,7 @@ BUILD_TOOLS   := hatchling mypy setuptools types-protobuf
 PROTO_SOURCES := $(wildcard proto/kvorum_proto/*.proto)
 PYTEST        := $(BIN)/pytest --dist loadfile --no-loadscope-reorder
 # PYTHONPATH also reaches the processes that the tests start.
-ON_COMPILED   := PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
+ON_COMPILED   := EXPECT_COMPILED=1 PYTHONPATH="$(CURDIR)/$(COMPILED)" $(PYTEST) --override-ini pythonpath="$(COMPILED) ."
 FLOOD_TESTS   := tests/integration/test_grpc_bounds.py
 PROCESS_TESTS := tests/integration tests/etcd tests/chaos tests/deploy tests/soak docs/examples
 
@@ -167,7 +167,7 @@ simulations: $(INSTALLED) ## Run the slow tests that start no cluster: mutants, 
 
 # These tests wait much of the time, so they get more workers than there are cores.
 .PHONY: clusters
-clusters: $(INSTALLED) $(BUILT) ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
+clusters: $(INSTALLED) build ## Run the slow tests of real processes, on compiled nodes (WORKERS=4)
 	@$(ON_COMPILED) --numprocesses $(WORKERS) -m slow $(PROCESS_TESTS) --ignore $(FLOOD_TESTS) $(ARGS)
 
 # These tests saturate a node, and time out if other tests compete for the CPU.
@@ -229,8 +229,9 @@ proto-check: $(PROTO_READY) ## Compare the protobuf modules with what 'make prot
 	done
 
 .PHONY: simulate
-simulate: $(INSTALLED) ## Run the simulator on SEEDS=200 seeds
+simulate: $(INSTALLED) ## Run the simulator on SEEDS=200 seeds, and a tenth as many with etcd's API
 	@$(BIN)/python -m tests.simulator --seeds $(SEEDS) $(ARGS)
+	@$(if $(ARGS),,$(BIN)/python -m tests.simulator --scenario etcd --seeds $$((($(SEEDS) + 9) / 10)))
 
 .PHONY: hints
 hints: $(INSTALLED) ## Refresh the seed that the tests try first for each mutant (ARGS="NAME ...")

@@ -51,8 +51,20 @@ LONGEST_FILES = (
     "tests/etcd/test_kubernetes.py",
     "tests/etcd/test_patroni.py",
     "tests/etcd/test_mirror.py",
+    "tests/chaos/test_chaos.py",
+    "tests/chaos/test_pods.py",
+    "tests/integration/test_secure_upgrade.py",
+    "tests/integration/test_moving_partitions.py",
+    "tests/integration/test_faults.py",
+    "tests/integration/test_bench.py",
 )
 """The files that start first, so that no worker finishes long after the others."""
+
+SPLIT_FILES = ("tests/integration/test_rolling_upgrade.py",)
+"""The files whose tests may run on different workers."""
+
+MUTANT_SHARES = 3
+"""If the variable MUTANT_COMMIT is a commit hash, it selects one of this many shares of mutants."""
 
 STARTED_AT = pytest.StashKey[float]()
 
@@ -85,12 +97,28 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
+    """Keep the tests of a file on one worker, except for SPLIT_FILES."""
+    from xdist.scheduler import LoadFileScheduling  # `make oldest` lacks xdist
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid: str) -> str:
+            return nodeid if nodeid.startswith(SPLIT_FILES) else super()._split_scope(nodeid)
+
+    return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`.
 
-    Also move the longest files to the front.
+    Also select a share of the mutants, and move the longest files to the front.
     """
+    if commit := os.environ.get("MUTANT_COMMIT"):
+        mutants = [item for item in items if item.name.startswith("test_mutant_is_detected[")]
+        del mutants[int(commit, 16) % MUTANT_SHARES :: MUTANT_SHARES]
+        items[:] = [item for item in items if item not in mutants]
     for item in items:
         if _is_slow(item) and not item.get_closest_marker("essential"):
             item.add_marker(pytest.mark.slow)

@@ -36,6 +36,8 @@ from tests.kit.cluster import (
     running_cluster,
 )
 
+RENEWED_TTL = 20
+"""Long enough to outlast a stalled machine, and short enough to wait for a renewal."""
 TTL = 1.5
 
 HOLDER = """
@@ -47,6 +49,25 @@ with kv.lease(ttl=1.5) as lease:
     print(lease.id, flush=True)
     threading.Event().wait()
 """
+
+
+async def test_automatic_renewal_continues_after_failover(tmp_path: Path) -> None:
+    async with (
+        running_cluster(tmp_path) as cluster,
+        cluster.client() as kv,
+        kv.lease(ttl=RENEWED_TTL) as lease,
+    ):
+        (await cluster.leader()).kill()
+        remaining = []
+
+        async def is_renewed() -> bool:
+            info = await kv.lease_info(lease.id)
+            assert info is not None
+            remaining.append(info.remaining)
+            return info.remaining > min(remaining) + 1
+
+        await eventually(is_renewed, "the new leader has renewed the lease")
+        assert not lease.lost.is_set()
 
 
 async def test_leased_keys_survive_failover_and_are_deleted_on_exit(tmp_path: Path) -> None:

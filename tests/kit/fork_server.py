@@ -31,12 +31,15 @@ class Forked:
         self.returncode: int | None = None
         self._server = fork_server
         # Portable builds of Python, such as conda's, lack os.pidfd_open.
-        self._descriptor = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, pid, 0)
+        self._descriptor = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+        if self._descriptor < 0:
+            raise OSError(ctypes.get_errno(), f"pidfd_open failed for process {pid}")
         self._end = select.poll()
         self._end.register(self._descriptor)
 
     def __del__(self) -> None:
-        os.close(self._descriptor)
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
 
     def poll(self, timeout: float = 0.0) -> int | None:
         """Return the exit code, or None if the process is still running after `timeout`."""

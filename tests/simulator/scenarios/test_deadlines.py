@@ -9,15 +9,21 @@ import pytest
 
 from kvorum import LockLost, Unavailable
 from kvorum_server.config import Config
+from kvorum_server.consensus import PROTOCOLS
 from kvorum_server.discovery.members import view_of
 from tests.simulator.scenarios.process_cluster import quiet_cluster
 
 TTL = 1.5
 
 
+@pytest.fixture(params=PROTOCOLS)
+def consensus(request):
+    return request.param
+
+
 @pytest.fixture(params=[1, 2, 3], ids="seed {}".format)
-def setup(request):
-    with quiet_cluster(seed=request.param, nodes=3, config=Config()) as setup:
+def setup(request, consensus):
+    with quiet_cluster(seed=request.param, nodes=3, config=Config(consensus=consensus)) as setup:
         yield setup
 
 
