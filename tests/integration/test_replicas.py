@@ -84,3 +84,18 @@ def test_raised_replicas_survive_the_reported_failures(capsysbinary, tmp_path) -
         assert kvorum.json("cluster", "replicas", "5") == {"replicas": 5, "settled": True}
         assert kvorum("cluster", "replicas") == "5 replicas per partition\n"
         kill_until_unavailable(cluster, kvorum, 2)
+
+
+def test_removal_with_dead_successor_is_rejected(capsysbinary) -> None:
+    with Cluster(4, options=["--replicas", "3"]) as cluster:
+        with cluster.client(timeout=WAIT_TIMEOUT_SECONDS) as kv:
+            voters = kv.membership().groups[1].voters
+        (spare,) = (node for node in cluster.nodes if node.name not in voters)
+        spare.kill()
+        # After a restart, no node can still consider the spare connected.
+        for node in cluster.nodes:
+            if node is not spare:
+                node.restart()
+        kvorum = Shell(cluster.endpoints, capsysbinary)
+        output = kvorum("member", "remove", voters[0], code=Exit.REFUSED)
+        assert f"start or remove {spare.name} first" in output

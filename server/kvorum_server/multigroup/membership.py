@@ -486,11 +486,18 @@ class MembershipManager:
 
     def removal_obstacle(self, identity: NodeId) -> str | None:
         """Return an error message if removing the node `identity` would leave a Raft group without
-        a quorum, or None otherwise. Call this on the leader of the catalog (the metadata group).
+        a quorum or move a replica to an unreachable node. Call this on the leader of the catalog.
         """
         alive = reachable(self._replicas.by_group[CATALOG_GROUP], self._peers).values()
         catalog = self._directory.catalog
         is_spread = catalog is not None and catalog.roster.is_spread
+        if catalog is not None:
+            successor = catalog.roster.successor(identity, self._directory.level)
+            if successor is not None and successor.identity not in alive:
+                return (
+                    f"its replica would move to {successor.name}, which is not connected; start "
+                    f"or remove {successor.name} first"
+                )
         # With several partitions, check only the catalog. The node's partition replicas are moved
         # to other nodes before the node is removed.
         for group, replica in sorted(self._replicas.by_group.items())[: 1 if is_spread else None]:

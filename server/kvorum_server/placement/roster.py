@@ -321,20 +321,26 @@ class Roster:
         if self.is_spread and not member.learner:
             self._check_capacity_without(member)
         self.expected.pop(name, None)
-        if not self.is_spread and not member.learner and level >= REPLICAS_LEVEL:
-            self._pass_on_seat(member, version)
+        if successor := self.successor(member.identity, level):
+            (placement,) = self.partitions
+            self._seat(placement, successor.identity, ExpectedMember(), member, version)
         # With several partitions, the member keeps its replicas until the catalog leader has moved
         # them to other nodes (see `planner.py`).
         self._take_seats(member, version, immediately=not self.is_spread)
 
-    def _pass_on_seat(self, member: MemberInfo, version: int) -> None:
-        """Assign the replica of `member` to a member that has none, preferably in the same zone."""
-        for placement in self.partitions:
-            seated = {seat.identity for seat in placement.seats}
-            unused = [one for one in self.eligible() if one.identity not in seated]
-            if unused:
-                successor = min(unused, key=lambda one: one.zone != member.zone)
-                self._seat(placement, successor.identity, ExpectedMember(), member, version)
+    def successor(self, identity: NodeId, level: int) -> MemberInfo | None:
+        """Return the member that takes over the only partition's replica if `identity` is removed.
+
+        It is a member without a replica, preferably in the same zone.
+        """
+        member = self.members[identity]
+        if self.is_spread or member.learner or level < REPLICAS_LEVEL:
+            return None
+        seated = {seat.identity for placement in self.partitions for seat in placement.seats}
+        unused = [one for one in self.eligible() if one.identity not in seated]
+        if identity not in seated or not unused:
+            return None
+        return min(unused, key=lambda one: one.zone != member.zone)
 
     def drain(self, command: DrainMember) -> None:
         """Mark the cluster member ``command.name`` as draining: its partition replicas move to
