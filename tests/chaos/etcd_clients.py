@@ -27,7 +27,9 @@ class GrpcRpc:
         self._requests = requests
 
     async def write(self, message: bytes, *, is_last: bool = False) -> None:
-        self._requests.put_nowait((message, is_last))
+        self._requests.put_nowait(message)
+        if is_last:
+            self._requests.put_nowait(None)
 
     async def read(self) -> bytes:
         try:
@@ -52,12 +54,10 @@ class GrpcConnection:
 
     @contextlib.asynccontextmanager
     async def open(self, path: str) -> AsyncIterator[GrpcRpc]:
-        requests: asyncio.Queue[tuple[bytes, bool]] = asyncio.Queue()
+        requests: asyncio.Queue[bytes | None] = asyncio.Queue()
 
         async def messages() -> AsyncIterator[bytes]:
-            is_last = False
-            while not is_last:
-                message, is_last = await requests.get()
+            while (message := await requests.get()) is not None:
                 yield message
 
         call = self.channel.stream_stream(path)(messages())
@@ -65,6 +65,7 @@ class GrpcConnection:
             yield GrpcRpc(call, requests)
         finally:
             call.cancel()
+            requests.put_nowait(None)
 
     def process(self) -> str:
         return f"{self._name} (pid {self._nodes.by_name[self._name].pid})"
