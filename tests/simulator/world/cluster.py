@@ -61,6 +61,9 @@ class Cluster:
     check_interval_factor = 1
     """Makes the checks that read all rows less frequent."""
 
+    leases_expire = True
+    """Whether the workload's leases are all short enough to expire during the run."""
+
     def __init__(self, seed: int, options: Options, scheduler: Scheduler, trace: Trace) -> None:
         self.options = options
         self.scheduler = scheduler
@@ -80,8 +83,6 @@ class Cluster:
         """Called when a node has become a member or has learned of its removal."""
         self.grpc_servers: list[GrpcServer] | None = None
         """The gRPC servers of all past and present processes; None if nodes serve no gRPC."""
-        self.leases_expire = True
-        """Whether the workload's leases are all short enough to expire during the run."""
         self.leaving: set[NodeId] = set()
         """The nodes whose removal was requested, which may take effect at any time."""
         self.promoting: set[NodeId] = set()
