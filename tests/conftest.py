@@ -110,7 +110,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark the tests that `make test` leaves to `make test-all`, unless they are `essential`.
 
     Also select a share of the mutants, and move the longest files to the front.
@@ -118,6 +118,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if commit := os.environ.get("MUTANT_COMMIT"):
         mutants = [item for item in items if item.name.startswith("test_mutant_is_detected[")]
         del mutants[int(commit, 16) % MUTANT_SHARES :: MUTANT_SHARES]
+        config.hook.pytest_deselected(items=mutants)
         items[:] = [item for item in items if item not in mutants]
     for item in items:
         if _is_slow(item) and not item.get_closest_marker("essential"):

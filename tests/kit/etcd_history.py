@@ -342,7 +342,10 @@ class _Checker:
         self, watch: etcd.WatchCreateRequest, call: Call, events: list[etcd.Event]
     ) -> None:
         expected = [event for event in events if _contains(watch, event.kv.key)]
-        received = call.response.events
+        revisions = list(map(_revision_of, call.response.events))
+        require(revisions == sorted(revisions), "the events are out of order")
+        # The keys of an ended lease share a revision, and have no defined order.
+        received = sorted(call.response.events, key=lambda one: (_revision_of(one), one.kv.key))
         if [(one.type, one.kv) for one in received] != [(one.type, one.kv) for one in expected]:
             raise Violation(f"watch {watch.watch_id} should receive {list(map(_text, expected))}")
         for event in received:
