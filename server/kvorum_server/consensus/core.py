@@ -148,7 +148,8 @@ class ConsensusCore:
         self.disconnected: set[ReplicaId] = set()
         self.output = Ready()
         self._saved = hard_state
-        self._installed = False
+        self._saved_at = ticks
+        self._must_save = False
         self._applied = max(applied, self.log.start_index)
         self._delivered = self._applied
         assert self.commit <= self.log.last_index, "the commit index exceeds the durable log"
@@ -177,7 +178,14 @@ class ConsensusCore:
         """
         self.ticks += 1
         self.elapsed += 1
-        return self.state.tick()
+        if self.ticks - self._saved_at >= self.config.election_ticks_min:
+            self.save_commit()
+        return self.state.tick() or self._must_save
+
+    def save_commit(self) -> None:
+        """Write the commit index if it has advanced, so that a restart does not forget it."""
+        if min(self.commit, self.log.durable) > self._saved.commit and not self.disk_full:
+            self._must_save = True
 
     @property
     def heartbeat_interval(self) -> int:
@@ -366,7 +374,7 @@ class ConsensusCore:
             return False
         self.log.install(meta)
         self.commit = self._applied = self._delivered = meta.index
-        self._installed = True
+        self._must_save = True
         self.rebuilding = False
         if self.leader is not None:
             self.send_after_sync(
@@ -432,7 +440,7 @@ class ConsensusCore:
             or (self._delivered < self.commit and self._delivered < self._deliverable())
             or self.term != self._saved.term
             or self.vote != self._saved.vote
-            or self._installed
+            or self._must_save
             or (isinstance(self.state, Leader) and self.state.has_work())
         )
 
@@ -448,8 +456,8 @@ class ConsensusCore:
         apply. The output may be empty.
 
         A change of the commit index alone causes no write; it is saved with the next entries or
-        term change. The saved commit index never exceeds the durable log, because a crash could
-        lose the later entries.
+        term change, or by ``save_commit``. The saved commit index never exceeds the durable log,
+        because a crash could lose the later entries.
         """
         if isinstance(self.state, Leader):
             self.state.flush()
@@ -461,8 +469,8 @@ class ConsensusCore:
             self._delivered = committed
         saved = self._saved
         changed = self.term != saved.term or self.vote != saved.vote
-        if changed or (output.entries and committed > saved.commit) or self._installed:
-            self._installed = False
+        if changed or (output.entries and committed > saved.commit) or self._must_save:
+            self._must_save, self._saved_at = False, self.ticks
             assert self.term >= saved.term, "the saved term must not decrease"
             self._saved = HardState(self.term, self.vote, max(committed, saved.commit))
             output.hard_state = self._saved

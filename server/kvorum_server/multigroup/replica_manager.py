@@ -410,6 +410,8 @@ class ReplicaManager:
                 self.stopping = True
                 self._save_log_time(outbox)
                 self._hand_over()
+                for replica in self._activate_all():
+                    replica.consensus.save_commit()
 
     def _find(
         self, connection: int, group: GroupId, ids: tuple[int, ...], outbox: Outbox

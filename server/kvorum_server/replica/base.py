@@ -62,6 +62,7 @@ class ReplicaBase:
         self.leader_address = leader_address
         status = machine.status()
         self.applied = (status.applied_index, status.applied_term)
+        self._commit_at_start = consensus.commit
         self.log_timings = LogTimings()
         self.disk_full = False
         self.free_bytes = self.resume_bytes = 0
@@ -90,6 +91,11 @@ class ReplicaBase:
         is intact.
         """
         return self.consensus.leader == self.replica and not self.consensus.rebuilding
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the state is still older than before the node's restart."""
+        return self.applied[0] < self._commit_at_start
 
     def is_fresh(self, staleness_ms_max: int) -> bool:
         """Return whether this replica was known to be up to date with the leader at some time in

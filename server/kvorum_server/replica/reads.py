@@ -254,7 +254,7 @@ class ReadQueue:
         ready: list[Waiting] = []
         while self._allowed and self._allowed[0][0] <= applied:
             ready += self._allowed.popleft()[2]
-        if self._stale:
+        if self._stale and not replica.is_replaying:
             ready += self._stale
             self._stale = []
         if applied != self._locked_at:

@@ -152,7 +152,7 @@ class Replica(ReplicaBase):
         self.requests.reads.retry_blocked()
         self.state_check.tick(peers, outbox)
         is_idle = not (self._committed or self.consensus.rebuilding or self.has_work)
-        return is_due or not is_idle or self.transfers.in_progress
+        return is_due or not is_idle or self.is_replaying or self.transfers.in_progress
 
     # --- Messages ---
 
@@ -378,6 +378,7 @@ class Replica(ReplicaBase):
             self._backlog_is_due
             or self.group == CATALOG_GROUP
             or self.is_leader
+            or self.is_replaying
             or self.consensus.watched
             or self.requests.reads.waiting > 0
             or self.consensus.log_bytes > self._config.log_bytes_max  # to be compacted

@@ -3,6 +3,7 @@
 import pytest
 
 from kvorum_proto import command_pb2 as wire
+from kvorum_proto.wire.txns import TXN_QUERY_LEVEL
 from kvorum_server.events import Proposed
 from kvorum_server.types import (
     CATALOG_GROUP,
@@ -98,7 +99,7 @@ def test_follower_redirects_read_after_lost_message(lost):
 
 @pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
 def test_txn_query_returns_the_result_of_the_command_without_an_entry(node):
-    cluster = cluster_at(6)
+    cluster = cluster_at(TXN_QUERY_LEVEL)
     leader = cluster.machines[0]
     absent = wire.Compare(key=b"k", version=0)
     txn = wire.Txn(compares=[absent], failure=[READ, wire.Operation(txn=wire.Txn(success=[READ]))])

@@ -6,7 +6,7 @@ import pytest
 
 from kvorum_proto import command_pb2 as wire
 from kvorum_server.auth.tokens import Identity
-from kvorum_server.events import Proposed, Queried
+from kvorum_server.events import Proposed, Queried, Stopping
 from kvorum_server.multigroup.access import STALE_MS_MAX
 from kvorum_server.types import CATALOG_GROUP, FEATURE_LEVEL
 from tests.unit.server.multigroup.manager_setup import (
@@ -65,6 +65,27 @@ def test_deposed_leader_measures_staleness_from_start_of_round() -> None:
     leader.tick(3 * CONFIG.election_ticks_max)
     assert read(leader, 5000) == wire.TOO_STALE
     assert read(leader, 60_000) == b"v"
+
+
+@pytest.mark.parametrize("is_graceful", [False, True])
+@pytest.mark.parametrize("node", [0, 1], ids=["leader", "follower"])
+def test_restarted_replica_without_quorum_does_not_go_back(node, is_graceful):
+    cluster = trio(replace(CONFIG, apply_commands_max=1))
+    machine = cluster.machines[node]
+    for value in (b"1", b"2", b"3"):
+        cluster.machines[0].propose(put(b"k", value))
+        cluster.settle()
+    cluster.tick(2 if is_graceful else CONFIG.election_ticks_min + 2)
+    assert read(machine, 0) == b"3"
+    if is_graceful:
+        machine.turn(Stopping())
+        machine.settle()
+    machine.crash()
+    machine.start()
+    (request,) = machine.ask(get(b"k", stale=True))
+    while machine.turn().again:
+        pass
+    assert machine.answers[request].get.item.value == b"3"
 
 
 @pytest.fixture
