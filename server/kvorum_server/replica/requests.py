@@ -53,6 +53,13 @@ REBUILDING = error_result(
 FOLLOWER_READS_LEVEL = 6
 """The feature level from which every leader responds to a ``ReadIndexRequest``."""
 
+FAST_COMMIT_MS = 5
+FAST_COMMIT_AGE_MS = 1000
+"""Commits count as fast if one has taken at most ``FAST_COMMIT_MS`` within this time."""
+
+COLLECTED_WEIGHT_MAX = 64
+"""The weight of a batch from which the fixed cost of an entry no longer matters."""
+
 THIS_NODE = 0
 """The connection id of the node's own commands. Client connections start at 1."""
 
@@ -101,6 +108,8 @@ class Requests:
         self._follow_ups_are_due = False
         self._log_was_full = False
         self._new_reads_need_leader = False
+        self._batch_is_due = False
+        self._commits_are_fast_until = 0
         self._postponed: list[tuple[int, Admitted]] = []
         """Delayed ``finish`` commands, which tell this partition to commit or abort a
         cross-partition transaction. They wait to share a log entry with the next write, at most
@@ -168,7 +177,10 @@ class Requests:
                 self.flush_postponed()
             return
         self.flush_postponed()
-        (self._urgent if proposed.urgent else self._batcher).add(connection, admitted)
+        batcher = self._urgent if proposed.urgent else self._batcher
+        batcher.add(connection, admitted)
+        if batcher.batches and not batcher.batches[0].arrived_at:
+            batcher.batches[0].arrived_at = outbox.arrived_at
 
     def submit_queries(
         self,
@@ -191,6 +203,8 @@ class Requests:
                 result = Result(error=error).SerializeToString()
                 replica.reply(connection, [request], [result], outbox)
                 continue
+            # A reservation waits only for commands that are in the log.
+            self._batch_is_due |= bool(self._batcher.batches) and query.HasField("reserve")
             stale = query.consistency == Query.STALE
             if stale and query.staleness_ms_max:
                 query.asked_at = replica.log_time_before(query.staleness_ms_max)
@@ -264,7 +278,8 @@ class Requests:
         """Whether there is work for the next timer tick. That work is appending postponed
         transaction commands to the log, or retrying queries that are blocked by locks.
         """
-        return bool(self.follow_ups or self._postponed or self.reads.has_blocked)
+        has_commands = self.follow_ups or self._postponed or self._batcher.batches
+        return bool(has_commands) or self.reads.has_blocked
 
     def tick(self, outbox: Outbox) -> None:
         """Handle a timer tick: schedule all postponed commands to be appended to the Raft log.
@@ -276,6 +291,7 @@ class Requests:
             self._replica.reply(connection, [request], [_not_leader(self._replica)], outbox)
         self._follow_ups_are_due = bool(self.follow_ups)
         self.flush_postponed()
+        self._batch_is_due = bool(self._batcher.batches)
 
     def _reply(
         self,
@@ -328,9 +344,25 @@ class Requests:
         return bool(
             self._own_new
             or self._follow_ups_are_due
-            or self._batcher.batches
+            or (self._batcher.batches and not self._is_collecting())
             or self._urgent.batches
             or self.reads.has_new
+        )
+
+    def _is_collecting(self) -> bool:
+        """Return whether the new commands should wait until the log is committed, or for a tick.
+
+        Each entry costs messages and a sync on every replica, so commands that arrive one by one
+        are cheaper together. With slow commits, entries are pipelined instead.
+        """
+        consensus, batches = self._replica.consensus, self._batcher.batches
+        return (
+            len(batches) == 1
+            and consensus.commit < consensus.log.last_index
+            and consensus.now_ms < self._commits_are_fast_until
+            and batches[0].weight < COLLECTED_WEIGHT_MAX
+            and self._replica.is_leader
+            and not (self._batch_is_due or self.stopping)
         )
 
     # --- Proposing ---
@@ -348,6 +380,7 @@ class Requests:
         4. The node's own maintenance commands, such as lease expiry. They go last so that a lease
            survives if it is renewed just as it is due to expire.
         """
+        self._batch_is_due |= bool(self._own_new)
         for admitted in self._own_new:
             self._batcher.add(THIS_NODE, admitted)
         self._own_new.clear()
@@ -356,8 +389,10 @@ class Requests:
         if self._follow_ups_are_due or self._log_was_full:
             self._follow_ups_are_due = False
             self._propose_follow_ups(level)
-        for batch in self._batcher.take():
-            self._propose_batch(level, batch, outbox)
+        if not self._is_collecting():
+            self._batch_is_due = False
+            for batch in self._batcher.take():
+                self._propose_batch(level, batch, outbox)
         if self.reads.has_new:
             token = self.reads.seal()
             any_replica, self._new_reads_need_leader = not self._new_reads_need_leader, False
@@ -365,7 +400,7 @@ class Requests:
                 self.reject_reads(token, outbox)
 
     def _propose_batch(self, level: int, batch: Batch, outbox: Outbox) -> None:
-        batch.arrived_at, batch.taken_at = outbox.arrived_at, outbox.moment
+        batch.arrived_at, batch.taken_at = batch.arrived_at or outbox.arrived_at, outbox.moment
         rejection = self._append(level, batch)
         if rejection is not None:
             self._reject_batch(batch, rejection, outbox)
@@ -421,6 +456,8 @@ class Requests:
         if pending is None:
             return None
         assert pending.term == entry.term, "a leader's own entry was replaced"
+        if self._replica.log_time - entry.stamp <= FAST_COMMIT_MS:
+            self._commits_are_fast_until = self._replica.consensus.now_ms + FAST_COMMIT_AGE_MS
         self._pending_commands -= len(pending.batch.submissions)
         return pending.batch
 
@@ -464,6 +501,8 @@ class Requests:
         for pending in self._pending.values():
             results = [result] * len(pending.batch.submissions)
             self.reply_to_batch(pending.batch, results, outbox)
+        for batch in self._batcher.take():
+            self._reject_batch(batch, ProposeRejection.NOT_LEADER, outbox)
         for connection, admitted in self._postponed:
             results = [_not_leader(replica)] * len(admitted.ids)
             replica.reply(connection, admitted.ids, results, outbox)
